@@ -5,7 +5,7 @@ pub use crate::machine::node::phases::PhaseStart;
 pub use crate::machine::node::space::plan::{SpaceState, migration_bytes_min, volume_bytes_min};
 pub use crate::machine::node::space::{Shortage, SpaceStatus};
 pub use crate::machine::replica::checkpoints::run_repairing_checkpoint;
-pub use crate::machine::replica::open::open_directory_with;
+pub use crate::machine::replica::open::open_with;
 pub use crate::maintenance::space::SpaceMonitor;
 pub use crate::maintenance::space::migration::{MissingSpace, check_migration_space};
 pub use crate::primitives::splitmix::{GOLDEN_GAMMA, mix};

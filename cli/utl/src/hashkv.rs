@@ -56,6 +56,6 @@ pub(crate) fn hash_database(database: Bytes, revision: Revision) -> Result<HashK
     }
     store
         .view()
-        .compute_hash_kv(revision)
+        .hash_kv(revision)
         .map_err(|error| Failure::general(errors::without_prefix(&error.to_string())))
 }

@@ -198,7 +198,7 @@ fn restore(
         None => backup.restore(disk, &plan, monitor),
     };
     restored.map_err(|error| match error {
-        OfflineError::Image(error) => integrity_error(error),
+        OfflineError::Database(error) => integrity_error(error),
         error => Failure::general(error),
     })?;
     log_members(&plan);

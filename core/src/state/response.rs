@@ -62,5 +62,5 @@ pub enum Response {
     Checkpointed(Index),
     /// A consistent view of the applied state, for a backup. Compaction is delayed while the view
     /// is held.
-    Image(SharedJob),
+    Snapshot(SharedJob),
 }

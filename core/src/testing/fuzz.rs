@@ -89,7 +89,7 @@ pub(crate) fn check_wal_recovery(disk: TestDisk, segment_bytes: u64) {
 /// - Parsing terminates.
 /// - A file that passes the bbolt consistency check is readable.
 /// - The MVCC rows are unchanged after they are written to a new file and loaded again.
-pub fn image(input: &[u8]) {
+pub fn checkpoint(input: &[u8]) {
     let mut bytes = input.to_vec();
     fix_meta_checksums(&mut bytes);
     for bytes in [Bytes::copy_from_slice(input), Bytes::from(bytes)] {

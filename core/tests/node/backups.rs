@@ -10,13 +10,13 @@ use super::cluster::Cluster;
 
 fn wait_for_snapshot(cluster: &mut Cluster, ticket: u64) -> SharedJob {
     match cluster.response(ticket) {
-        Ok(Response::Image(job)) => job,
+        Ok(Response::Snapshot(job)) => job,
         other => panic!("expected a snapshot: {other:?}"),
     }
 }
 
 fn backup(cluster: &mut Cluster) -> SharedJob {
-    let ticket = cluster.request(1, Request::Image);
+    let ticket = cluster.request(1, Request::Snapshot);
     wait_for_snapshot(cluster, ticket)
 }
 
@@ -63,7 +63,7 @@ fn backup_omits_compacted_rows_and_delays_the_next_compaction() {
         "{pinned_rows} rows: the snapshot must exclude compacted rows"
     );
     cluster.compact(1, 5000, false).unwrap();
-    let next = cluster.request(1, Request::Image);
+    let next = cluster.request(1, Request::Snapshot);
     cluster.run_steps(20);
     assert_eq!(
         row_count(stream_to_bytes(&job)),
@@ -137,9 +137,7 @@ fn restart_from_wal_files(cluster: &mut Cluster) {
     log.append(&write).unwrap();
     log.flush().unwrap();
     drop(log);
-    let replica::Opened::Ready(found) =
-        replica::open_directory(disk.files.clone(), options).unwrap()
-    else {
+    let replica::Opened::Ready(found) = replica::open(disk.files.clone(), options).unwrap() else {
         panic!("the WAL is empty");
     };
     cluster.start(1, found.recover_state(Default::default(), None).unwrap().0);

@@ -260,12 +260,7 @@ impl Cluster {
             key: key.to_owned().into(),
             ..Default::default()
         };
-        let found = self.nodes[&id]
-            .view()
-            .read_range(&request)
-            .unwrap()
-            .kvs
-            .pop()?;
+        let found = self.nodes[&id].view().range(&request).unwrap().kvs.pop()?;
         Some(String::from_utf8(found.value.to_vec()).unwrap())
     }
 }

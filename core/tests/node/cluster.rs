@@ -240,14 +240,14 @@ impl Cluster {
                 // Encode and decode each message, as the real transport does.
                 let message = raftpb::Message::decode(&message.encode_to_vec()[..]).unwrap();
                 let from = MemberId(from);
-                node.handle_input(self.now, Input::Receive { from, message });
+                node.handle(self.now, Input::Receive { from, message });
             }
         }
         for id in self.ids() {
             self.measure_space(id);
             let node = self.nodes.get_mut(&id).unwrap();
             if node.deadline() <= self.now {
-                node.handle_input(self.now, Input::Wake);
+                node.handle(self.now, Input::Wake);
             }
             self.flush(id);
             self.fetch_values(id);
@@ -258,7 +258,7 @@ impl Cluster {
         loop {
             let mut out = Vec::new();
             let node = self.node(id);
-            node.flush_outputs(&mut out);
+            node.flush(&mut out);
             node.check();
             if out.is_empty() {
                 return;
@@ -346,7 +346,7 @@ impl Cluster {
         let hashed = |cluster: &Self, id: u64, revision| {
             let view = cluster.nodes[&id].view();
             let newest = view.revision();
-            let hash = view.compute_hash_kv(revision)?;
+            let hash = view.hash_kv(revision)?;
             Ok(MemberHash { hash, newest })
         };
         let own = revision.is_none().then(|| hashed(self, id, Revision(0)));
@@ -372,7 +372,7 @@ impl Cluster {
 
     pub(crate) fn handle(&mut self, id: u64, input: Input) {
         let now = self.now;
-        self.node(id).handle_input(now, input);
+        self.node(id).handle(now, input);
     }
 
     pub(crate) fn node(&mut self, id: u64) -> &mut Node {
@@ -440,7 +440,7 @@ impl Cluster {
             let input = Input::SnapshotReceived {
                 from: MemberId(from),
                 message,
-                image: Box::new(db_file),
+                snapshot: Box::new(db_file),
             };
             self.handle(to.0, input);
         }

@@ -55,7 +55,7 @@ impl Cluster {
 
     fn try_read(&self, id: u64, key: &str) -> Result<pb::RangeResponse, RequestError> {
         let key = key.to_owned().into();
-        self.nodes[&id].view().read_range(&pb::RangeRequest {
+        self.nodes[&id].view().range(&pb::RangeRequest {
             key,
             ..Default::default()
         })
@@ -82,7 +82,7 @@ impl Cluster {
 fn members_with_different_damaged_values_repair_each_other_and_their_files() {
     let mut cluster = Cluster::with_file_backed_values(3);
     let (hash, checkpoints) = (
-        cluster.node(1).view().compute_hash_kv(Revision(0)),
+        cluster.node(1).view().hash_kv(Revision(0)),
         cluster.checkpoints.len(),
     );
     for id in 1..=3 {
@@ -96,7 +96,7 @@ fn members_with_different_damaged_values_repair_each_other_and_their_files() {
         cluster
             .nodes
             .values()
-            .all(|it| it.view().compute_hash_kv(Revision(0)) == hash)
+            .all(|it| it.view().hash_kv(Revision(0)) == hash)
     );
     assert_eq!(cluster.checkpoints.len(), checkpoints + 3);
 }
@@ -110,7 +110,7 @@ fn a_damaged_value_is_unavailable_so_that_clients_try_another_member() {
         cluster.try_read(1, "key0").unwrap_err(),
         view.get(b"key0").unwrap_err(),
         view.history((0, 0), usize::MAX).unwrap_err(),
-        view.compute_hash_kv(Revision(0)).unwrap_err(),
+        view.hash_kv(Revision(0)).unwrap_err(),
     ];
     for error in errors {
         assert_eq!(error.code(), Code::Unavailable);
@@ -213,13 +213,13 @@ fn only_the_watch_that_needs_a_damaged_value_is_canceled() {
         let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
         let stream = hub.open(now);
         hub.handle(now, stream, pb::WatchRequest { request_union }, &view);
-        assert!(hub.next_reply(stream, &view).unwrap().response.created);
+        assert!(hub.next(stream, &view).unwrap().response.created);
         stream
     });
     cluster.damage(1, 0);
     cluster.put(1, "key0", "new").unwrap();
     hub.advance(now, &view);
-    let [plain, with_prev_kv] = streams.map(|it| hub.next_reply(it, &view).unwrap());
+    let [plain, with_prev_kv] = streams.map(|it| hub.next(it, &view).unwrap());
     assert!(!plain.is_damaged && plain.response.events.len() == 1);
     assert!(with_prev_kv.is_damaged && with_prev_kv.response.events.is_empty());
 }
@@ -245,13 +245,7 @@ fn wide_damage_is_repaired_without_holding_every_copy_in_memory() {
     let cached = cluster.node(1).view().value_usage().cached_bytes();
     assert!(cached < KEYS as usize * large().len() * 3 / 5, "{cached}");
     cluster.restart(1);
-    let hashes = [1, 2].map(|id| {
-        cluster
-            .node(id)
-            .view()
-            .compute_hash_kv(Revision(0))
-            .unwrap()
-    });
+    let hashes = [1, 2].map(|id| cluster.node(id).view().hash_kv(Revision(0)).unwrap());
     assert_eq!(hashes[0], hashes[1]);
 }
 

@@ -21,8 +21,8 @@ fn ticks_until_pre_vote(advances_ticks: bool) -> u32 {
     let mut outputs = Vec::new();
     let is_pre_vote = |output: &Output| matches!(output, Output::Send { message, .. } if message.r#type() == MessageType::MsgPreVote);
     for tick in 0..100 {
-        node.handle_input(now, Input::Wake);
-        node.flush_outputs(&mut outputs);
+        node.handle(now, Input::Wake);
+        node.flush(&mut outputs);
         if outputs.iter().any(is_pre_vote) {
             return tick;
         }

@@ -33,5 +33,5 @@ fn raft_entry_survives_its_seeds() {
 
 #[test]
 fn checkpoint_reader_survives_its_seeds() {
-    replay("image", fuzz::image);
+    replay("checkpoint", fuzz::checkpoint);
 }

@@ -156,7 +156,7 @@ fn stream_of_compactions_starves_no_checkpoint_backup_or_physical_compaction() {
         cluster.flush(1);
         assert!(cluster.nodes[&1].counts().is_compacting);
         if round == 0 {
-            let others = [Request::Checkpoint, Request::Image];
+            let others = [Request::Checkpoint, Request::Snapshot];
             tickets.extend(others.map(|request| cluster.request(1, request)));
             tickets.push(compaction);
         }
@@ -190,10 +190,10 @@ fn request_times_out_between_two_steps_of_its_apply() {
     };
     // An identical cluster shows which flush is the last, so that the timeout comes just before it.
     let ((mut ahead, ..), (mut cluster, leader, ticket)) = (start(), start());
-    ahead.node(leader).flush_outputs(&mut Vec::new());
+    ahead.node(leader).flush(&mut Vec::new());
     while ahead.node(leader).has_apply_backlog() {
-        ahead.node(leader).flush_outputs(&mut Vec::new());
-        cluster.node(leader).flush_outputs(&mut Vec::new());
+        ahead.node(leader).flush(&mut Vec::new());
+        cluster.node(leader).flush(&mut Vec::new());
     }
     cluster.now = cluster.now.after(cluster.config(leader).request_timeout);
     cluster.handle(leader, Input::Wake);

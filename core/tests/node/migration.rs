@@ -10,7 +10,7 @@ use quorate_core::checkpoint::{
 };
 use quorate_core::disk::{Disk as _, DiskFile as _};
 use quorate_core::internal::interface::{Input, Write};
-use quorate_core::internal::{V2Policy, open_directory_with};
+use quorate_core::internal::{V2Policy, open_with};
 use quorate_core::node::{LogContents, Recovered};
 use quorate_core::offline::{self, Survivor};
 use quorate_core::replica::OpenError;
@@ -150,7 +150,7 @@ fn options() -> wal::Options {
 
 /// Opens `disk`, and discards the v2 key that most fixtures have.
 fn open(disk: &TestDisk) -> Result<(Recovered, Replica<TestDisk>), OpenError> {
-    match open_directory_with(disk.clone(), options(), V2Policy::Discard)? {
+    match open_with(disk.clone(), options(), V2Policy::Discard)? {
         Opened::Ready(found) => found.recover_state(lease::Config::default(), None),
         _ => panic!("the directory must contain an initialized member"),
     }
@@ -303,7 +303,7 @@ fn v2_keys_in_the_snapshot_or_the_wal_are_rejected_without_modifying_files() {
     for fixture in ALL {
         let (disk, name) = (fixture.disk(), fixture.name);
         let before = files(&disk);
-        let error = replica::open_directory(disk.clone(), options()).err();
+        let error = replica::open(disk.clone(), options()).err();
         // A restore leaves the v2 key behind.
         let is_restored = name.ends_with("restored") || name.ends_with("upgraded");
         assert_eq!(error.is_none(), is_restored, "{name}: {error:?}");
@@ -377,7 +377,7 @@ fn an_offline_upgrade_writes_the_corrected_membership() {
         let mut disk = fixture.disk();
         let hash = |disk: &TestDisk| {
             let view = open(disk).unwrap().0.view();
-            view.compute_hash_kv(view.revision()).unwrap().hash
+            view.hash_kv(view.revision()).unwrap().hash
         };
         let before = hash(&disk);
         offline::reconcile_membership(&mut disk, &options()).unwrap();
@@ -422,7 +422,7 @@ fn a_snapshot_from_an_etcd_leader_is_reconciled_and_survives_a_restart() {
         let input = Input::SnapshotReceived {
             from,
             message,
-            image: received,
+            snapshot: received,
         };
         cluster.handle(to.0, input);
         cluster.flush(to.0);

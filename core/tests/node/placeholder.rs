@@ -4,7 +4,7 @@ use quorate_core::checkpoint::{self, DATABASE, DIRECTORY, Freshness};
 use quorate_core::disk::Disk as _;
 use quorate_core::rejoin::cause_of_opened;
 use quorate_core::repair::Cause;
-use quorate_core::replica::{Opened, open_directory};
+use quorate_core::replica::{Opened, open};
 use quorate_core::testing::{Loss, TestDisk};
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_core::wal::{self, Metadata};
@@ -19,7 +19,7 @@ fn options() -> wal::Options {
 }
 
 fn boot(disk: &TestDisk) -> Result<(), Box<dyn std::error::Error>> {
-    if let Opened::Empty(empty) = open_directory(disk.clone(), options())? {
+    if let Opened::Empty(empty) = open(disk.clone(), options())? {
         let (member, cluster) = (MemberId(1), ClusterId(7));
         empty
             .with_placeholder()?
@@ -40,7 +40,7 @@ fn a_power_loss_at_any_step_of_the_first_boot_leaves_a_new_member_and_no_wal_wit
         let is_finished = boot(&disk).is_ok();
         for loss in Loss::ALL {
             let survivor = disk.after_loss(loss);
-            let opened = open_directory(survivor.clone(), options()).unwrap();
+            let opened = open(survivor.clone(), options()).unwrap();
             assert_eq!(cause_of_opened(&opened), Some(Cause::Missing), "{step}");
             drop(opened);
             // This creates nothing if the WAL has survived.

@@ -97,7 +97,7 @@ fn a_checkpoint_record_does_not_commit_a_stale_entry() {
     cluster.flush(old);
     cluster.request(old, Request::Checkpoint);
     let mut outputs = Vec::new();
-    cluster.node(old).flush_outputs(&mut outputs);
+    cluster.node(old).flush(&mut outputs);
 
     // The entry that replaces the stale one arrives in the step in which the checkpoint ends.
     let (from, stale) = (old % 3 + 1, committed.0 + 1);
@@ -126,7 +126,7 @@ fn a_checkpoint_record_does_not_commit_a_stale_entry() {
             done: true,
         },
     );
-    cluster.node(old).flush_outputs(&mut outputs);
+    cluster.node(old).flush(&mut outputs);
     let writes = outputs.iter().filter_map(|it| match it {
         Output::Write(write) => Some((write.entries.len(), write.hard_state?.commit)),
         _ => None,

@@ -42,13 +42,7 @@ impl Cluster {
     fn catch_up(&mut self, id: u64) {
         let leader = self.leader();
         self.wait_until_caught_up(id);
-        let hash = |id| {
-            self.nodes[&id]
-                .view()
-                .compute_hash_kv(Revision(0))
-                .unwrap()
-                .hash
-        };
+        let hash = |id| self.nodes[&id].view().hash_kv(Revision(0)).unwrap().hash;
         assert_eq!(hash(id), hash(leader));
     }
 }
@@ -296,7 +290,7 @@ fn watches_continue_across_a_snapshot_without_gaps() {
     let view = cluster.nodes[&follower].view();
     hub.advance(cluster.now, &view);
     let mut revisions = Vec::new();
-    while let Some(response) = hub.next_reply(stream, &view).map(|it| it.response) {
+    while let Some(response) = hub.next(stream, &view).map(|it| it.response) {
         assert!(!response.canceled, "{response:?}");
         let events = response.events.iter();
         revisions.extend(events.map(|event| event.kv.as_ref().unwrap().mod_revision));

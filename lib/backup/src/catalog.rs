@@ -33,7 +33,7 @@ pub struct Timeline {
     /// The timeline's directory, relative to the root of the backup target.
     pub path: String,
     /// The full snapshots, sorted by Raft index.
-    pub images: Vec<Object>,
+    pub snapshots: Vec<Object>,
     /// The log segments, sorted by first Raft index. Their index ranges may overlap.
     pub segments: Vec<Object>,
 }
@@ -63,11 +63,11 @@ impl Catalog {
                 .entry(name.to_owned())
                 .or_insert_with(|| Timeline {
                     path: timeline.to_owned(),
-                    images: Vec::new(),
+                    snapshots: Vec::new(),
                     segments: Vec::new(),
                 });
             match object.kind {
-                Kind::Image { .. } => entry.images.push(object),
+                Kind::Snapshot { .. } => entry.snapshots.push(object),
                 Kind::Segment { .. } => entry.segments.push(object),
             }
         }
@@ -75,7 +75,7 @@ impl Catalog {
             let mut timelines: Vec<_> = timelines.into_values().collect();
             for timeline in &mut timelines {
                 timeline
-                    .images
+                    .snapshots
                     .sort_by_key(|object| (object.kind, object.time));
                 timeline
                     .segments
@@ -135,17 +135,17 @@ pub(crate) fn expired<'a>(
     let mut is_covered = false;
     for timeline in timelines.iter().rev() {
         if is_covered {
-            expired.extend(timeline.images.iter().chain(&timeline.segments));
+            expired.extend(timeline.snapshots.iter().chain(&timeline.segments));
             continue;
         }
-        let base = timeline.images.iter().rposition(|snapshot| {
+        let base = timeline.snapshots.iter().rposition(|snapshot| {
             age = age.saturating_add(later_time.since(snapshot.time).min(interval));
             later_time = snapshot.time;
             age.min(now.since(snapshot.time)) >= retention
         });
         if let Some(base) = base {
-            let index = timeline.images[base].last();
-            expired.extend(&timeline.images[..base]);
+            let index = timeline.snapshots[base].last();
+            expired.extend(&timeline.snapshots[..base]);
             expired.extend(
                 timeline
                     .segments
@@ -169,7 +169,7 @@ impl Timeline {
     pub(crate) fn empty(path: &str) -> Self {
         Self {
             path: path.to_owned(),
-            images: Vec::new(),
+            snapshots: Vec::new(),
             segments: Vec::new(),
         }
     }
@@ -216,14 +216,14 @@ impl Timeline {
     pub fn newest(&self) -> Option<&Object> {
         // The last segment in sort order does not always end last: segments overlap if two leaders
         // uploaded the same entries.
-        let objects = self.images.iter().chain(&self.segments);
+        let objects = self.snapshots.iter().chain(&self.segments);
         objects.max_by_key(|object| (object.last(), object.time))
     }
 
     /// Returns the total size in bytes of the snapshots and log segments in this timeline (the
     /// backup of one Raft log).
     pub fn bytes(&self) -> u64 {
-        let objects = self.images.iter().chain(&self.segments);
+        let objects = self.snapshots.iter().chain(&self.segments);
         objects.map(|object| object.bytes).sum()
     }
 }

@@ -38,7 +38,7 @@
 //! let catalog = Catalog::new([&snapshot, &early, &late].map(|path| (path.clone(), 100)));
 //!
 //! let recipe = Recipe::find(catalog.cluster(0xc1).unwrap(), RestorePoint::Revision(20))?;
-//! assert_eq!(recipe.image.path, snapshot);
+//! assert_eq!(recipe.snapshot.path, snapshot);
 //! assert!(recipe.segments.iter().map(|object| &object.path).eq([&early, &late]));
 //! # Ok::<(), quorate_backup::NoRecipe>(())
 //! ```

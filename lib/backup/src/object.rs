@@ -8,7 +8,7 @@ use crate::moment::Moment;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// A full snapshot of the store.
-    Image {
+    Snapshot {
         /// The index of the last Raft entry applied to the snapshot.
         index: u64,
     },
@@ -58,7 +58,7 @@ impl Object {
         let (kind, rest) = if let Some(rest) = name.strip_prefix("image-") {
             let (index, rest) = rest.strip_suffix(".db")?.split_once("-r")?;
             let index = index.parse().ok()?;
-            (Kind::Image { index }, rest)
+            (Kind::Snapshot { index }, rest)
         } else {
             let rest = name.strip_prefix("log-")?.strip_suffix(".pb")?;
             let (range, rest) = rest.split_once("-r")?;
@@ -85,7 +85,7 @@ impl Object {
     /// Returns the index of the last Raft entry that the object covers.
     pub fn last(&self) -> u64 {
         match self.kind {
-            Kind::Image { index } => index,
+            Kind::Snapshot { index } => index,
             Kind::Segment { last, .. } => last,
         }
     }
@@ -109,7 +109,7 @@ mod tests {
         let object = Object::parse(&snapshot_path("7/line", 12, 99, time), 8).unwrap();
         assert_eq!(
             (object.kind, object.last()),
-            (Kind::Image { index: 12 }, 12)
+            (Kind::Snapshot { index: 12 }, 12)
         );
         for path in [
             "log-1-2-r3-20261231T131044.123Z.pb",

@@ -86,7 +86,7 @@ pub enum RestoreError {
         "the newest timeline, {newest}, has no full snapshot; --timeline {older} restores an older \
          state"
     )]
-    NoImage { newest: String, older: String },
+    NoSnapshot { newest: String, older: String },
     #[error(
         "revision {wanted} falls in a gap in the backup; use --revision {before} to restore the \
          last state before the gap"
@@ -154,8 +154,8 @@ impl Plan {
             point,
             end: timeline.end,
             complete: timeline.complete,
-            next: timeline.next.map(|next| next.images.first().cloned()),
-            index: recipe.image.last(),
+            next: timeline.next.map(|next| next.snapshots.first().cloned()),
+            index: recipe.snapshot.last(),
             previous_term: 0,
             windows: Vec::new(),
             is_past_point: false,
@@ -227,7 +227,7 @@ impl Plan {
         {
             return Err(RestoreError::ClockWentBack {
                 time,
-                first: self.recipe.image.revision,
+                first: self.recipe.snapshot.revision,
                 second: object.revision,
             });
         }
@@ -274,7 +274,7 @@ impl Plan {
         if let Some(index) = self.recipe.missing {
             return Err(RestoreError::Gap { index, revision });
         }
-        let last = self.recipe.segments.last().unwrap_or(&self.recipe.image);
+        let last = self.recipe.segments.last().unwrap_or(&self.recipe.snapshot);
         if last.last() < self.end {
             let index = last.last() + 1;
             return Err(RestoreError::Truncated { index, revision });
@@ -351,8 +351,8 @@ mod tests {
     #[test]
     fn snapshot_of_a_lagging_leader_does_not_make_the_backup_complete() {
         let catalog = catalog(&[TimelineSpec("a", &[(1, 9)], &[])]);
-        let image = &catalog.clusters[0].timelines[0].images[0];
-        let complete = Moment(image.time.0 - 3_000);
+        let snapshot = &catalog.clusters[0].timelines[0].snapshots[0];
+        let complete = Moment(snapshot.time.0 - 3_000);
         let restore = |after_ms: i64| {
             let source = Source {
                 name: "a",
@@ -361,12 +361,12 @@ mod tests {
                 next: None,
             };
             let recipe = Recipe {
-                image: image.clone(),
+                snapshot: snapshot.clone(),
                 segments: Vec::new(),
                 missing: None,
             };
-            let point = RestorePoint::Moment(Moment(image.time.0 + after_ms));
-            Plan::new(7, &source, recipe, point).finish(9, image.time)
+            let point = RestorePoint::Moment(Moment(snapshot.time.0 + after_ms));
+            Plan::new(7, &source, recipe, point).finish(9, snapshot.time)
         };
         for after_ms in [0, 7_000] {
             assert!(restore(after_ms).unwrap()[0].contains(&format!("only until {complete}")));

@@ -20,7 +20,7 @@ pub enum RestorePoint {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recipe {
     /// The full snapshot to load first.
-    pub image: Object,
+    pub snapshot: Object,
     /// The log segments to replay on top of the snapshot, in order.
     pub segments: Vec<Object>,
     /// The first missing Raft index, if the backed-up Raft log has a gap directly after `segments`
@@ -86,12 +86,12 @@ impl Recipe {
     pub fn find(cluster: &Cluster, point: RestorePoint) -> Result<Self, NoRecipe> {
         let restorable = || {
             let timelines = cluster.timelines.iter();
-            timelines.filter(|timeline| !timeline.images.is_empty())
+            timelines.filter(|timeline| !timeline.snapshots.is_empty())
         };
         let newest = restorable().next_back().ok_or(NoRecipe::Empty)?;
         let end = newest.newest().expect("the timeline has a snapshot");
         let oldest = restorable()
-            .filter_map(|timeline| timeline.images.first())
+            .filter_map(|timeline| timeline.snapshots.first())
             .next()
             .expect("at least one timeline has a snapshot");
         let too_old = NoRecipe::TooOld {
@@ -105,13 +105,16 @@ impl Recipe {
         match point {
             RestorePoint::Newest => Ok(Self::from_snapshot(
                 newest,
-                newest.images.last().expect("the timeline has a snapshot"),
+                newest
+                    .snapshots
+                    .last()
+                    .expect("the timeline has a snapshot"),
             )),
             RestorePoint::Revision(revision) => {
                 let mut may_be_newer = false;
                 for timeline in restorable().rev() {
                     let snapshot = timeline
-                        .images
+                        .snapshots
                         .iter()
                         .rfind(|candidate| candidate.revision <= revision);
                     let Some(snapshot) = snapshot else { continue };
@@ -127,11 +130,11 @@ impl Recipe {
                 let mut later: Option<&Object> = None;
                 for timeline in restorable().rev() {
                     let Some(snapshot) = timeline
-                        .images
+                        .snapshots
                         .iter()
                         .rfind(|candidate| candidate.time <= moment)
                     else {
-                        later = timeline.images.first();
+                        later = timeline.snapshots.first();
                         continue;
                     };
                     let end = timeline.newest().expect("the timeline has a snapshot");
@@ -153,7 +156,7 @@ impl Recipe {
     fn from_snapshot(timeline: &Timeline, snapshot: &Object) -> Self {
         let (segments, missing) = timeline.segments_after(snapshot.last());
         Self {
-            image: snapshot.clone(),
+            snapshot: snapshot.clone(),
             segments: segments.into_iter().cloned().collect(),
             missing,
         }
@@ -185,8 +188,8 @@ mod tests {
             TimelineSpec("c", &[], &[(9, 90, 95)]),
         ]);
         let recipe = Recipe::find(&catalog.clusters[0], point).map_err(|it| it.to_string())?;
-        let last = recipe.segments.last().unwrap_or(&recipe.image);
-        Ok((recipe.image.last(), last.last()))
+        let last = recipe.segments.last().unwrap_or(&recipe.snapshot);
+        Ok((recipe.snapshot.last(), last.last()))
     }
 
     #[test]

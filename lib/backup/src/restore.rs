@@ -66,15 +66,15 @@ impl Restore {
         if let Some(segment) = &first {
             lease.ttl_min = segment.lease_ttl_min.max(1);
         }
-        let image = &plan.recipe.image;
+        let object = &plan.recipe.snapshot;
         let replay = Replay::begin(Some(snapshot), lease, LEARNERS_MAX);
-        let replay = replay.map_err(|error| damaged(image, error))?;
-        if replay.revision().0 != image.revision || replay.index().0 != image.last() {
+        let replay = replay.map_err(|error| damaged(object, error))?;
+        if replay.revision().0 != object.revision || replay.index().0 != object.last() {
             let problem = "its revision or Raft index does not match its name";
-            return Err(damaged(image, problem));
+            return Err(damaged(object, problem));
         }
         let mut restore = Self {
-            time: image.time,
+            time: object.time,
             term: replay.contents().term.0,
             plan,
             replay,
@@ -118,7 +118,7 @@ impl Restore {
     /// # Errors
     /// Fails if the state lacks acknowledged writes, or if that cannot be ruled out.
     pub fn finish(self) -> Result<RestoredState, RestoreError> {
-        let snapshot = self.plan.recipe.image.clone();
+        let snapshot = self.plan.recipe.snapshot.clone();
         Ok(RestoredState {
             warnings: self.plan.finish(self.replay.revision().0, self.time)?,
             entries: self.replay.index().0 - snapshot.last(),

@@ -92,7 +92,8 @@ impl Inventory {
             let id = cluster.id;
             let heads = read_heads(store, id).await?;
             let mut inventory = Self::new(cluster, &heads);
-            let is_whole = |it: &Summary| it.missing().is_none() && !it.timeline.images.is_empty();
+            let is_whole =
+                |it: &Summary| it.missing().is_none() && !it.timeline.snapshots.is_empty();
             if !inventory.timelines().iter().all(is_whole) {
                 // The heads were read after the listing, so they can mention an object that was
                 // uploaded in between, and only seems to be missing.

@@ -21,7 +21,7 @@ pub struct Backups {
     /// The value of `--backup-dir` as given, for display.
     pub address: String,
     /// The interval between full snapshots (`--backup-image-interval`).
-    pub image_interval: Duration,
+    pub snapshot_interval: Duration,
     /// The retention period (`--backup-retention`). `None` keeps backups forever.
     pub kept: Option<Duration>,
 }
@@ -52,7 +52,7 @@ impl Backups {
         Ok(Some(Self {
             place: target.for_writer(),
             address,
-            image_interval: snapshot_interval,
+            snapshot_interval,
             kept: positive(retention),
         }))
     }
@@ -104,7 +104,7 @@ mod tests {
         let backups = parse_backups("--backup-dir=/backups --backup-retention=0", &[]);
         let backups = backups.unwrap();
         assert_eq!(backups.kept, None);
-        assert_eq!(backups.image_interval, Duration::from_secs(24 * 3600));
+        assert_eq!(backups.snapshot_interval, Duration::from_secs(24 * 3600));
         assert!(parse_backups("", &[("QUORATE_BACKUP_DIR", "/backups")]).is_some());
         let etcd_prefixed = [("ETCD_BACKUP_DIR", "/backups")];
         assert!(parse_backups("", &etcd_prefixed).is_none());

@@ -306,8 +306,8 @@ fn released_map_keeps_its_contents() {
 #[cfg(target_os = "linux")]
 fn content_that_is_read_once_takes_little_memory() {
     let (_directory, mut disk) = disk();
-    let path = disk.root().join("image");
-    let mut file = disk.create("image", 0).unwrap();
+    let path = disk.root().join("checkpoint");
+    let mut file = disk.create("checkpoint", 0).unwrap();
     let written: Vec<u8> = (0..40_000_000_u32).map(|number| number as u8).collect();
     file.write_at(0, &written).unwrap();
     let mut content = file.content().unwrap();
@@ -415,7 +415,7 @@ fn recovered_wal_pages_are_released_after_the_next_batch() {
             segment_bytes: 4 << 20,
             ..Options::default()
         };
-        replica::open_directory(disk, options).unwrap()
+        replica::open(disk, options).unwrap()
     };
     let append = |replica: &mut Replica<MmapDisk>, index: u64| {
         let payload = Bytes::from(vec![7; PAYLOAD_BYTES]);
@@ -485,7 +485,7 @@ fn corrupt_file_backed_value_fails_the_hash_and_the_read() {
     file.write_at(at.unwrap() as u64 + 50, &[8]).unwrap();
     let damage = view.find_damaged_value().unwrap();
     assert_eq!(damage.offset, at.map(|at| at as u64));
-    let hashed = view.compute_hash_kv(quorate_core::Revision(0));
+    let hashed = view.hash_kv(quorate_core::Revision(0));
     assert_eq!(
         hashed.map_err(|it| it.to_string().ends_with(&damage.to_string())),
         Err(true)

@@ -1,9 +1,9 @@
 //! The consensus thread: owns the `Node`, feeds it batches of inputs and routes its outputs.
 //!
 //! ```text
-//! inputs ─► handle_input (each) ─► flush_outputs ─┬► writes, to the WAL thread
-//!                                                 └► publish status ─┬► messages, to peers
-//!                                                                    └► replies, to event loops
+//! inputs ─► handle (each) ─► flush ─┬► writes, to the WAL thread
+//!                                   └► publish status ─┬► messages, to peers
+//!                                                      └► replies, to event loops
 //! ```
 //!
 //! The outputs of one batch are grouped by destination, so each destination is woken at most once
@@ -155,7 +155,7 @@ impl Consensus {
     }
 
     fn batch_requests(&mut self, now: Time, inputs: &mut Vec<Input>) {
-        let in_flight = ProposalBatcher::requests_in_flight(&self.node);
+        let in_flight = ProposalBatcher::in_flight(&self.node);
         self.batcher.batch(now, in_flight, inputs);
     }
 
@@ -166,16 +166,16 @@ impl Consensus {
             if self.heartbeats.has_paused(now, self.node.deadline()) {
                 self.state.metrics.checks.pauses.record(stopwatch());
             }
-            self.node.handle_input(now, Input::Wake);
+            self.node.handle(now, Input::Wake);
         }
         #[cfg(madsim)]
         crate::host::director::with(|it| inputs.iter().for_each(|input| it.on_input(input)));
         for input in inputs.drain(..) {
             self.elections.on_input(&input);
-            self.node.handle_input(now, input);
+            self.node.handle(now, input);
         }
         let mut outputs = std::mem::take(&mut self.outputs);
-        self.node.flush_outputs(&mut outputs);
+        self.node.flush(&mut outputs);
         #[cfg(madsim)]
         crate::host::director::with(|it| {
             it.on_step(self.state.member, self.node.status(), &outputs)

@@ -112,7 +112,7 @@ pub(crate) async fn hash_local(
 
 fn hash(view: &View, revision: Revision) -> Result<MemberHash, RequestError> {
     let newest = view.revision();
-    let hash = view.compute_hash_kv(revision)?;
+    let hash = view.hash_kv(revision)?;
     let newest = newest.max(hash.hash_revision);
     Ok(MemberHash { hash, newest })
 }

@@ -259,8 +259,8 @@ impl<D: SharedDisk> SnapshotWriter<D> {
         let sync_started = Instant::now();
         let finished = transfer.writer.finish();
         let arrived = finished.map_err(|error| error.to_string())?;
-        work.image_synced.observe(sync_started.elapsed());
-        work.image_saved.observe(transfer.started.elapsed());
+        work.snapshot_synced.observe(sync_started.elapsed());
+        work.snapshot_saved.observe(transfer.started.elapsed());
         work.installing.add(1);
         let read = replica::load_received_snapshot(&mut self.disk, arrived, self.lease);
         work.installing.add(-1);
@@ -273,7 +273,7 @@ impl<D: SharedDisk> SnapshotWriter<D> {
         self.inbox.push(Input::SnapshotReceived {
             from: MemberId(message.from),
             message,
-            image: snapshot,
+            snapshot,
         });
         Ok(())
     }

@@ -107,7 +107,7 @@ impl Watches {
     /// Returns the next response of stream `id`. If there is none, registers `waker` to be woken
     /// when there may be one.
     pub(crate) fn next(&mut self, id: StreamId, waker: &Waker) -> Option<WatchReply> {
-        let reply = self.hub.next_reply(id, &self.view);
+        let reply = self.hub.next(id, &self.view);
         self.after_pull(id, reply, waker)
     }
 
@@ -124,7 +124,7 @@ impl Watches {
         };
         let batch_bytes = budget.batch_bytes;
         let budget = ReplyBudget { batch_bytes, admit };
-        let pulled = self.hub.next_reply_within(id, &self.view, budget);
+        let pulled = self.hub.next_within(id, &self.view, budget);
         self.after_pull(id, pulled, waker)
     }
 

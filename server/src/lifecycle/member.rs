@@ -184,11 +184,11 @@ impl Member {
         let mut node = Node::new(node_config, recovered, clock.now());
         let (recovered_index, _) = node.status().last;
         if let Some(peer) = mismatched_peer {
-            node.handle_input(clock.now(), Input::HashMismatch(peer));
+            node.handle(clock.now(), Input::HashMismatch(peer));
         }
         for (member, version) in joined.legacy_versions {
             let version = Some(version);
-            node.handle_input(clock.now(), Input::PeerVersion { member, version });
+            node.handle(clock.now(), Input::PeerVersion { member, version });
         }
         let authenticator = Authenticator::new(config, node.auth(), clock)?;
         let state = Arc::new(server_state(launch, metadata, &node, authenticator)?);

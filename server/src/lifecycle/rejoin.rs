@@ -94,7 +94,7 @@ pub(super) async fn rejoin<D: Disk + Clone>(
         }
         Step::Bootstrap => {
             info!("no peer has any data; bootstrapping a new cluster");
-            match replica::open_directory(disk, log).map_err(BootstrapError::from)? {
+            match replica::open(disk, log).map_err(BootstrapError::from)? {
                 Opened::Empty(empty) => Ok(create_cluster(config, transport, empty).await?),
                 _ => Err(BootstrapError::ForeignWal.into()),
             }

@@ -265,7 +265,7 @@ impl ServerState {
             count_only: true,
             ..RangeRequest::default()
         };
-        let counted = self.view.read_range(&everything).ok()?;
+        let counted = self.view.range(&everything).ok()?;
         u64::try_from(counted.count).ok()
     }
 

@@ -143,7 +143,7 @@ impl<'a> Growth<'a> {
                     key: put.key.clone(),
                     ..Default::default()
                 };
-                let copied = self.view.list_range(&get);
+                let copied = self.view.list(&get);
                 *bytes += copied.map_or(0, |it| it.encoded_len() as u64);
             }
         }

@@ -68,7 +68,7 @@ impl SharedSettings {
                 ("backup-key-file", keys.join(" + ")),
             ]);
             durations.extend([
-                ("backup-image-interval", backups.image_interval),
+                ("backup-image-interval", backups.snapshot_interval),
                 ("backup-retention", backups.kept.unwrap_or(Duration::ZERO)),
             ]);
         }

@@ -50,8 +50,8 @@ async fn restore(revision: i64) -> Result<Replay, Box<dyn Error>> {
         .pop()
         .ok_or("the target is empty")?;
     let plan = inventory.plan(RestorePoint::Revision(revision), None)?;
-    let mut snapshot = store.read(&plan.recipe.image.path).await?;
-    let mut verifier = SnapshotVerifier::new(&plan.recipe.image);
+    let mut snapshot = store.read(&plan.recipe.snapshot.path).await?;
+    let mut verifier = SnapshotVerifier::new(&plan.recipe.snapshot);
     verifier.update(&snapshot);
     verifier.finish()?;
     snapshot.truncate(snapshot.len() - DIGEST_BYTES);
@@ -68,7 +68,7 @@ async fn restore(revision: i64) -> Result<Replay, Box<dyn Error>> {
 
 fn compare(restored: &Replay, model: &Model, revision: i64) -> Checked {
     world::with(|world| world.count("backup.restore"));
-    let found = restored.view().read_range(&all_keys());
+    let found = restored.view().range(&all_keys());
     if found.is_ok_and(|it| it.kvs.iter().eq(model.keys_at(revision))) {
         return Ok(());
     }

@@ -48,12 +48,12 @@ fn recover(disk: SimDisk, segment_bytes: u64, promises: &Promises) -> Result<(),
         ..wal::Options::default()
     };
     let (Opened::Ready(found) | Opened::Begun(found)) =
-        replica::open_directory(disk, options).map_err(|it| failed(&it))?
+        replica::open(disk, options).map_err(|it| failed(&it))?
     else {
         return Err("the WAL is missing".to_owned());
     };
     promises.check(&found.log)?;
-    let loaded = Replay::begin(found.image, lease::Config::default(), usize::MAX);
+    let loaded = Replay::begin(found.checkpoint, lease::Config::default(), usize::MAX);
     let index = loaded.map_err(|it| failed(&it))?.index().0;
     let promised = promises.checkpoint.max(found.log.snapshot_index.0);
     if index < promised {
@@ -81,7 +81,7 @@ mod tests {
             segment_bytes: 4096,
             ..wal::Options::default()
         };
-        let Ok(Opened::Empty(empty)) = replica::open_directory(disk.clone(), options) else {
+        let Ok(Opened::Empty(empty)) = replica::open(disk.clone(), options) else {
             panic!("the disk is empty");
         };
         let mut replica = empty

@@ -401,7 +401,7 @@ impl Leases {
                     revision,
                     ..everything()
                 };
-                view.read_range(&request).ok()
+                view.range(&request).ok()
             };
             let (Some(kvs_before), Some(kvs_after)) = (at(earlier), at(after)) else {
                 continue; // Compaction has removed one of the two revisions.

@@ -61,7 +61,7 @@ pub fn check_attached(
     response: &pb::LeaseTimeToLiveResponse,
     view: &View,
 ) -> Checked {
-    let stored = match view.read_range(&everything()) {
+    let stored = match view.range(&everything()) {
         Err(RequestError::DamagedValue { .. }) => return Ok(()),
         read => read.map_or(Vec::new(), |all| all.kvs),
     };

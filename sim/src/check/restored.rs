@@ -205,7 +205,7 @@ impl History {
             revision,
             ..pb::RangeRequest::default()
         };
-        let range = view.read_range(&everything);
+        let range = view.range(&everything);
         let found = range.map_err(|error| format!("revision {revision}: {error}"))?;
         let expected: Vec<_> = self.keys_at(model_revision).collect();
         let name = format!("number of keys at revision {revision}");

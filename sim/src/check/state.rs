@@ -53,7 +53,7 @@ pub fn check_revisions(
 /// Checks all of a member's keys against the reference model at the member's current revision.
 pub fn check_content(facts: &mut Facts, ledger: &Ledger, member: MemberId, view: &View) -> Checked {
     let (revision, compacted) = (view.revision().0, view.compact_revision().0);
-    let found = view.read_range(&everything());
+    let found = view.range(&everything());
     let expected = ledger.model().range(&everything(), revision, compacted);
     facts.check("state.content", found == expected, || {
         let difference = show::result_difference(&found, &expected, show::range_difference);
@@ -148,7 +148,7 @@ impl Hashes {
         view: &View,
         revision: i64,
     ) -> Checked<Option<HashKv>> {
-        let found = view.compute_hash_kv(Revision(revision));
+        let found = view.hash_kv(Revision(revision));
         let is_available = found != Err(RequestError::FutureRev) || revision > view.revision().0;
         facts.check(Symptom::RejectedHashKv, is_available, || {
             format!(

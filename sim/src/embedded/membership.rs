@@ -70,9 +70,7 @@ impl Cluster {
     /// member is not running.
     pub fn content(&self, member: usize) -> Option<(i64, u32)> {
         let view = self.node(member)?.view();
-        let hashed = view
-            .compute_hash_kv(quorate_core::types::Revision(0))
-            .ok()?;
+        let hashed = view.hash_kv(quorate_core::types::Revision(0)).ok()?;
         Some((view.revision().0, hashed.hash))
     }
 }

@@ -71,5 +71,5 @@ fn covers(summary: &Summary, time: Moment) -> bool {
     // A later snapshot does not prove that the entries before it were uploaded.
     summary.complete >= Some(time)
         || timeline.segments.iter().any(|it| it.time >= time)
-        || timeline.images.iter().any(|it| it.time == time)
+        || timeline.snapshots.iter().any(|it| it.time == time)
 }

@@ -46,7 +46,7 @@ fn key_file(arguments: &Arguments) -> Option<(&'static str, String)> {
 /// before any other object, and retention deletes it last.
 pub(super) fn missing_heads(cluster: &Inventory) -> Vec<String> {
     let is_affected = |it: &&Summary| {
-        let mut objects = it.timeline.images.iter().chain(&it.timeline.segments);
+        let mut objects = it.timeline.snapshots.iter().chain(&it.timeline.segments);
         it.complete.is_none() && objects.any(|object| object.key_id().is_some())
     };
     let warning = |it: &Summary| {
@@ -59,7 +59,7 @@ pub(super) fn missing_heads(cluster: &Inventory) -> Vec<String> {
 
 /// Adds a warning if a key holder's restore starts from, or may replay, unencrypted objects.
 pub(super) fn warn_of_unencrypted(plan: &mut Plan, arguments: &Arguments) {
-    let mut objects = std::iter::once(&plan.recipe.image).chain(&plan.recipe.segments);
+    let mut objects = std::iter::once(&plan.recipe.snapshot).chain(&plan.recipe.segments);
     if let Some(object) = objects.find(|it| it.key_id().is_none())
         && key_file(arguments).is_some()
     {

@@ -124,7 +124,7 @@ fn write_keys(
         ..pb::RangeRequest::default()
     };
     loop {
-        let page = view.list_range_uncounted(&request);
+        let page = view.list_uncounted(&request);
         let page = page.and_then(|page| page.decode_all());
         let page = page.map_err(Failure::general)?;
         for kv in page.kvs.iter().take_while(|kv| filter.contains(&kv.key)) {

@@ -48,7 +48,7 @@ pub(crate) fn trace(arguments: &Arguments, tracer: &mut Tracer) -> Result<(), Fa
             ));
         }
         print_warnings(&warnings);
-        let snapshots = &chosen.timeline.images;
+        let snapshots = &chosen.timeline.snapshots;
         for (at, snapshot) in snapshots.iter().enumerate() {
             tracer.skip_older(snapshot.revision, snapshot.time);
             let next = snapshots.get(at + 1);
@@ -81,10 +81,10 @@ async fn trace_until(
 ) -> Result<(), Failure> {
     let (scratch, recipe) = (std::env::temp_dir(), plan.recipe.clone());
     let damaged = |object: &Object, error| Failure::general(format!("{}: {error}", object.path));
-    let snapshot = load_snapshot(storage, &recipe.image, &scratch).await?;
+    let snapshot = load_snapshot(storage, &recipe.snapshot, &scratch).await?;
     let replay = Replay::begin(Some(snapshot), lease::Config::default(), usize::MAX);
-    let mut replay = replay.map_err(|error| damaged(&recipe.image, error))?;
-    tracer.trace_checkpoint(&replay, Some(recipe.image.time))?;
+    let mut replay = replay.map_err(|error| damaged(&recipe.snapshot, error))?;
+    tracer.trace_checkpoint(&replay, Some(recipe.snapshot.time))?;
 
     let last = recipe.segments.iter().position(|it| it.last() >= end);
     let objects = &recipe.segments[..last.map_or(recipe.segments.len(), |at| at + 1)];

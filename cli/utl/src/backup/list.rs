@@ -93,7 +93,10 @@ impl<'a> Row<'a> {
     }
 
     fn objects(&self) -> impl Iterator<Item = &'a Object> + use<'a> {
-        self.timeline.images.iter().chain(&self.timeline.segments)
+        self.timeline
+            .snapshots
+            .iter()
+            .chain(&self.timeline.segments)
     }
 
     fn key_ids(&self) -> Vec<&str> {
@@ -116,7 +119,7 @@ impl<'a> Row<'a> {
             from,
             self.to.1.to_string(),
             format!("{first} - {}", self.to.0),
-            self.timeline.images.len().to_string(),
+            self.timeline.snapshots.len().to_string(),
             self.timeline.segments.len().to_string(),
             size(self.timeline.bytes()),
             self.remark.clone(),
@@ -134,7 +137,7 @@ impl<'a> Row<'a> {
             "fromRevision": self.from.map(|(revision, _)| revision),
             "toTime": self.to.1.to_string(),
             "toRevision": self.to.0,
-            "images": self.timeline.images.len(),
+            "images": self.timeline.snapshots.len(),
             "logParts": self.timeline.segments.len(),
             "bytes": self.timeline.bytes(),
             "remark": self.remark,

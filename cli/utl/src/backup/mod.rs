@@ -119,7 +119,7 @@ fn count_keys(state: &Replay) -> Result<i64, Failure> {
         count_only: true,
         ..pb::RangeRequest::default()
     };
-    let found = state.view().read_range(&all_keys);
+    let found = state.view().range(&all_keys);
     Ok(found.map_err(Failure::general)?.count)
 }
 

@@ -35,7 +35,7 @@ pub(super) async fn rebuild(
     let recipe = plan.recipe.clone();
     let mut segments = SegmentReader::new(storage, &recipe.segments, scratch)?;
     let first = segments.next().await?;
-    let snapshot = load_snapshot(storage, &recipe.image, scratch).await?;
+    let snapshot = load_snapshot(storage, &recipe.snapshot, scratch).await?;
     let mut restore = Restore::begin(plan, snapshot, first).map_err(Failure::general)?;
     let total = recipe.segments.iter().skip(1).map(|it| it.bytes).sum();
     let mut progress = Progress::begin("replaying the Raft log", Unit::Bytes, total);

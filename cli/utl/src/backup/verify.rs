@@ -61,7 +61,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let revision = replay.revision();
     // A compaction caches the hash from before it ran, and a request for its revision returns
     // that hash. Revision 0 hashes the data itself.
-    let expected = replay.view().compute_hash_kv(Revision(0));
+    let expected = replay.view().hash_kv(Revision(0));
     let comparison = match replay.compacted() == revision {
         true => ", until the next write".to_owned(),
         false => format!(" --rev={}", revision.0),
@@ -187,7 +187,7 @@ fn check_inventory(
     }
     print_warnings(&gaps);
     match timelines.next_back() {
-        Some(newest) if target == RestorePoint::Newest && newest.timeline.images.is_empty() => {
+        Some(newest) if target == RestorePoint::Newest && newest.timeline.snapshots.is_empty() => {
             let name = newest.name();
             Err(Failure::general(format!(
                 "the newest timeline, {name}, has no full snapshot, so its writes cannot be \
@@ -202,7 +202,7 @@ fn check_inventory(
 async fn verify_all_objects(source: &BackupSource, cluster: &Inventory) -> Result<(), Failure> {
     let (mut snapshots, mut segments) = (0, 0);
     for Summary { timeline, .. } in cluster.timelines() {
-        for snapshot in &timeline.images {
+        for snapshot in &timeline.snapshots {
             verify_snapshot(&source.storage, snapshot, None).await?;
             snapshots += 1;
         }

@@ -1,6 +1,6 @@
 //! The committed entries that wait to be applied, because one request needs more than one flush.
 //!
-//! Deleting millions of keys takes seconds. Each call to `Node::flush_outputs` therefore applies
+//! Deleting millions of keys takes seconds. Each call to `Node::flush` therefore applies
 //! only a budget of rows, and Raft keeps running in between. A paused request has no visible
 //! effect: its rows are above the store's revision, and the applied index is still that of the
 //! previous entry. The node starts no checkpoint and serves no lease query until the batch of

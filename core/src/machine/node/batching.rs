@@ -70,7 +70,7 @@ impl ProposalBatcher {
     /// A single-member cluster has no rounds to save, and the WAL's group commit already batches its
     /// disk writes. Such a cluster counts as idle.
     #[doc(hidden, alias = "unstable")]
-    pub fn requests_in_flight(node: &Node) -> usize {
+    pub fn in_flight(node: &Node) -> usize {
         let cx = &node.cx;
         match cx.state.membership.members().count() {
             1 => 0,

@@ -55,7 +55,7 @@ impl Node {
         self.cx.state.lessor.check();
     }
 
-    /// Checks the invariants that hold right after [`Self::flush_outputs`]. `in_flight` must have
+    /// Checks the invariants that hold right after [`Self::flush`]. `in_flight` must have
     /// seen all of the node's inputs and outputs.
     #[doc(hidden, alias = "unstable")]
     pub fn check_flushed(&self, in_flight: &InFlight) {
@@ -117,7 +117,7 @@ impl Node {
     }
 
     /// Recomputes the caches, counters and indexes from every entry and row. Call this right after
-    /// [`Self::flush_outputs`].
+    /// [`Self::flush`].
     #[doc(hidden, alias = "unstable")]
     pub fn check_derived(&self) {
         let (cx, state) = (&self.cx, &self.cx.state);

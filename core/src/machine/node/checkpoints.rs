@@ -355,7 +355,7 @@ impl Checkpoints {
             );
             let job = SharedJob::new(cx.state.checkpoint());
             for ticket in std::mem::take(&mut self.backup_requests) {
-                cx.reply(ticket, Ok(Response::Image(job.clone())));
+                cx.reply(ticket, Ok(Response::Snapshot(job.clone())));
             }
         }
     }

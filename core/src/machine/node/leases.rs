@@ -26,7 +26,7 @@ use crate::primitives::types::{Index, LeaseId, Term, Ticket, Time};
 use crate::protocol::interface::Response;
 use crate::store::lease::Renewal;
 
-/// The maximum number of lease revocations that one call to `Node::flush_outputs` proposes. The
+/// The maximum number of lease revocations that one call to `Node::flush` proposes. The
 /// lessor also limits the rate of revocations.
 const REVOKES_PER_FLUSH: Size = Size::new("leases revokes per flush", 500);
 
@@ -235,9 +235,9 @@ impl Leases {
     pub(super) fn check(&self, cx: &Context, has_leader: bool) {
         if cx.state.lessor.is_leader() {
             // The lessor (the lease manager) may act as leader only if the last
-            // `Node::flush_outputs` saw a leader. Asserting that Raft is still leader would be too
+            // `Node::flush` saw a leader. Asserting that Raft is still leader would be too
             // strict: after Raft steps down, the lessor keeps the leader role until the next
-            // `Node::flush_outputs`.
+            // `Node::flush`.
             assert!(has_leader, "only_the_leader_expires_leases");
             assert!(
                 self.promoted_term.is_some(),

@@ -2,8 +2,8 @@
 //! *driver*, performs the I/O.
 //!
 //! [`Node`] ties together Raft, the applied state and the pending requests, and decides the order
-//! of all work. [`Node::handle_input`] queues proposals and reads, and passes peer messages to
-//! Raft. [`Node::flush_outputs`] then repeats these steps until Raft has no more work:
+//! of all work. [`Node::handle`] queues proposals and reads, and passes peer messages to
+//! Raft. [`Node::flush`] then repeats these steps until Raft has no more work:
 //!
 //! - Run background work, such as timeouts, compaction and checkpoints.
 //! - Submit the queued proposals, and start a ReadIndex round for the queued reads.
@@ -12,7 +12,7 @@
 //! - Apply the committed entries and reply to their requests. A request that scans or deletes many
 //!   keys continues in later flushes (see `backlog`).
 //!
-//! Only `flush_outputs` releases outputs. Safety does not depend on how quickly the driver executes
+//! Only `flush` releases outputs. Safety does not depend on how quickly the driver executes
 //! them.
 //!
 //! The node delegates most work to its fields. Each field is a component that keeps its own state
@@ -21,7 +21,7 @@
 //! reports and rejoin requests, `availability.rs` exchanges health reports, `space` handles
 //! shortages of disk space and memory, and `status.rs` and `check.rs` only read the node's state.
 //!
-//! Invariant: the node's only clock is the `now` passed to `handle_input`. After the driver stalls,
+//! Invariant: the node's only clock is the `now` passed to `handle`. After the driver stalls,
 //! the node catches up on the missed Raft ticks, but on no more than one election timeout's worth.
 
 mod announcer;
@@ -177,14 +177,14 @@ impl Node {
         }
     }
 
-    /// Returns whether committed entries are waiting for later calls to [`Self::flush_outputs`],
+    /// Returns whether committed entries are waiting for later calls to [`Self::flush`],
     /// because a request needs more work than one call may do.
     pub fn has_apply_backlog(&self) -> bool {
         !self.backlog.is_empty()
     }
 
-    /// Handles one input. Any resulting outputs are buffered until [`Node::flush_outputs`].
-    pub fn handle_input(&mut self, now: Time, input: Input) {
+    /// Handles one input. Any resulting outputs are buffered until [`Node::flush`].
+    pub fn handle(&mut self, now: Time, input: Input) {
         self.enter_input(&input);
         let cx = &mut self.cx;
         cx.now = cx.now.max(now);
@@ -208,8 +208,8 @@ impl Node {
             Input::SnapshotReceived {
                 from,
                 message,
-                image,
-            } => self.snapshots.on_received(cx, from, message, image),
+                snapshot,
+            } => self.snapshots.on_received(cx, from, message, snapshot),
             Input::SnapshotSent { to, done } => {
                 self.snapshots.on_sent(cx, &mut self.checkpoints, to, done)
             }
@@ -247,7 +247,7 @@ impl Node {
 
     /// Runs the pending work and appends the outputs to `out`, in order. Call once per batch of
     /// inputs. If a large request is left unfinished, [`Self::deadline`] is due immediately.
-    pub fn flush_outputs(&mut self, out: &mut Vec<Output>) {
+    pub fn flush(&mut self, out: &mut Vec<Output>) {
         self.run_pending_work();
         out.extend(self.automation.take_decisions().map(Output::Decided));
         let queries = self.next_value_queries().into_iter();
@@ -403,7 +403,7 @@ impl Node {
             }
             Request::TransferLeader(target) => self.leadership.transfer(cx, ticket, target),
             Request::Checkpoint => self.checkpoints.request_checkpoint(ticket),
-            Request::Image => self.checkpoints.request_backup(ticket),
+            Request::Snapshot => self.checkpoints.request_backup(ticket),
         }
     }
 
@@ -446,7 +446,7 @@ impl Node {
     }
 
     /// Runs the work that no input triggers directly, such as request timeouts, compaction and
-    /// checkpoints. [`Self::flush_outputs`] calls this each time before it steps Raft.
+    /// checkpoints. [`Self::flush`] calls this each time before it steps Raft.
     fn run_background_work(&mut self) {
         self.enter(Phase::Background);
         // A change of leader comes first, because it decides the error of a request that expires.

@@ -16,7 +16,7 @@ use crate::protocol::consensus::{Consensus, Proposal};
 #[derive(Debug, Default)]
 pub(super) struct Proposals {
     /// Requests not yet submitted to Raft, by sequence number. They wait for the next call to
-    /// `Node::flush_outputs`, or for a leader that can accept them and has space.
+    /// `Node::flush`, or for a leader that can accept them and has space.
     requests: BTreeMap<u64, (Ticket, Proposal)>,
     /// Conf changes not yet submitted to Raft, by sequence number. They are queued separately,
     /// because Raft accepts only one at a time and requests overtake the others.

@@ -38,8 +38,8 @@ pub use checkpoints::{
 pub use dry_run::{DryRun, DryRunFile, ReadDisk};
 pub use offload::{CacheBudget, Offloader};
 pub use open::{
-    EmptyDisk, ExistingData, OpenError, Opened, PreloadedCheckpoint, open_directory,
-    preload_checkpoint, prepare,
+    EmptyDisk, ExistingData, OpenError, Opened, PreloadedCheckpoint, open, preload_checkpoint,
+    prepare,
 };
 pub(crate) use preflight::preflight;
 

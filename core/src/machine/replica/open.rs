@@ -37,7 +37,7 @@ pub struct ExistingData<D: Disk> {
     /// The contents of the WAL.
     pub log: LogContents,
     /// The checkpoint file, if one exists.
-    pub image: Option<Content>,
+    pub checkpoint: Option<Content>,
     /// The torn tail that was truncated from the WAL, if any.
     pub repair: Option<Repair>,
     /// The open storage, ready for appends.
@@ -99,7 +99,7 @@ pub enum OpenError {
         "{DATABASE} exists, but member/wal has no WAL, so the member ID is unknown; restore the \
          WAL, or move the data directory away to start with an empty one"
     )]
-    ImageWithoutLog,
+    CheckpointWithoutWal,
 }
 
 impl OpenError {
@@ -107,13 +107,13 @@ impl OpenError {
     /// this version cannot use does not count, because a copy from the peers would not help.
     pub fn damage(&self) -> Option<Cause> {
         let is_damage = match self {
-            Self::Recover(RecoverError::Image(error))
-            | Self::Settle(SnapshotRecoveryError::Image(error)) => {
+            Self::Recover(RecoverError::Database(error))
+            | Self::Settle(SnapshotRecoveryError::Database(error)) => {
                 !matches!(error, DatabaseError::Version(_))
             }
             Self::Log(WalError::Damaged(_))
             | Self::Recover(RecoverError::Rows(_) | RecoverError::MissingEntries(_))
-            | Self::ImageWithoutLog => true,
+            | Self::CheckpointWithoutWal => true,
             _ => false,
         };
         is_damage.then(|| Cause::of_damage(self))
@@ -143,12 +143,12 @@ pub fn prepare<D: Disk>(disk: &mut D) -> Result<(), DiskError> {
 
 /// Opens a member's disk: recovers the WAL, truncates any torn tail, and finishes installing the
 /// snapshot that the WAL refers to. Rejects a disk that holds data of etcd's v2 API.
-pub fn open_directory<D: Disk + Clone>(disk: D, log: wal::Options) -> Result<Opened<D>, OpenError> {
-    open_directory_with(disk, log, V2Policy::Refuse)
+pub fn open<D: Disk + Clone>(disk: D, log: wal::Options) -> Result<Opened<D>, OpenError> {
+    open_with(disk, log, V2Policy::Refuse)
 }
 
-/// Like [`open_directory`], but `v2` decides about data of etcd's v2 API.
-pub fn open_directory_with<D: Disk + Clone>(
+/// Like [`open`], but `v2` decides about data of etcd's v2 API.
+pub fn open_with<D: Disk + Clone>(
     mut disk: D,
     log: wal::Options,
     v2: V2Policy,
@@ -156,7 +156,7 @@ pub fn open_directory_with<D: Disk + Clone>(
     prepare(&mut disk)?;
     if !wal::exists(&disk, &log)? {
         return match read_checkpoint(&mut disk)? {
-            Some(_) => Err(OpenError::ImageWithoutLog),
+            Some(_) => Err(OpenError::CheckpointWithoutWal),
             None => Ok(Opened::Empty(EmptyDisk { disk, log })),
         };
     }
@@ -173,7 +173,7 @@ pub fn open_directory_with<D: Disk + Clone>(
     let has_etcd_segment = checkpoint_file.as_ref().is_some_and(is_from_etcd);
     let found = ExistingData {
         log,
-        image: checkpoint_file,
+        checkpoint: checkpoint_file,
         repair: recovered.repair,
         replica: Replica {
             base,
@@ -214,7 +214,7 @@ impl<D: Disk> ExistingData<D> {
     ) -> Result<(Recovered, Replica<D>), OpenError> {
         let state = match preloaded {
             Some(preloaded) => preloaded.0,
-            None => Recovered::load_state(self.image, lease)?,
+            None => Recovered::load_state(self.checkpoint, lease)?,
         };
         self.log.check_against(state.index)?;
         if state.index > self.log.snapshot_index {

@@ -48,7 +48,8 @@ pub(super) fn pair(disk: &mut impl Disk, wal: &mut Recovered<impl Disk>) -> Resu
     let Some(conflict) = evidence.conflict(wal) else {
         return Ok(());
     };
-    checkpoint::verify_checksum(bytes, |read| file.on_read(read)).map_err(RecoverError::Image)?;
+    checkpoint::verify_checksum(bytes, |read| file.on_read(read))
+        .map_err(RecoverError::Database)?;
     Err(RecoverError::MissingEntries(format!(
         "{DATABASE} does not belong to this WAL, because {conflict}. To use the data in that file, \
          copy it elsewhere and run `quorateutl snapshot restore --skip-hash-check` on the copy"

@@ -104,7 +104,7 @@ fn read_contents<D: Disk>(disk: &mut D, path: &str) -> Result<Option<Contents>, 
             Ok(Some(contents))
         }
         Err(error @ DatabaseError::Version(_)) if !is_damaged() => {
-            Err(RecoverError::Image(error).into())
+            Err(RecoverError::Database(error).into())
         }
         _ => Ok(None),
     }

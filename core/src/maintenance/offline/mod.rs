@@ -62,7 +62,7 @@ const FIRST_TERM: u64 = 1;
 pub enum OfflineError {
     /// The `db` file is corrupt or has invalid contents.
     #[error(transparent)]
-    Image(#[from] DatabaseError),
+    Database(#[from] DatabaseError),
     /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),

@@ -65,9 +65,7 @@ impl Survivor {
         mut should_apply: impl FnMut(&Replay, &Entry) -> bool,
     ) -> Result<Self, OfflineError> {
         // v2 data must not block a disaster recovery, which keeps the old files anyway.
-        let Opened::Ready(found) =
-            replica::open::open_directory_with(disk, log, V2Policy::Discard)?
-        else {
+        let Opened::Ready(found) = replica::open::open_with(disk, log, V2Policy::Discard)? else {
             return Err(OfflineError::NoMember);
         };
         let identity = found.replica.metadata();

@@ -57,7 +57,7 @@ pub enum Input {
         /// The `MsgSnap` message that preceded the snapshot file.
         message: raftpb::Message,
         /// The stored snapshot file and the state loaded from it.
-        image: Box<ReceivedSnapshot>,
+        snapshot: Box<ReceivedSnapshot>,
     },
     /// The result of [`Output::SendSnapshot`].
     SnapshotSent {

@@ -1,6 +1,6 @@
 //! The interface between a node and its two drivers, the server and the simulator.
 //!
-//! A driver passes each [`Input`] to `Node::handle_input`, calls `Node::flush_outputs` once per
+//! A driver passes each [`Input`] to `Node::handle`, calls `Node::flush` once per
 //! batch, and executes each [`Output`] in order. No other call changes a running node. The driver
 //! needs no knowledge of Raft, because the node holds back each message or reply until the state
 //! that it depends on is durable. The driver has one obligation: it must report [`Input::Written`]

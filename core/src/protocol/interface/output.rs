@@ -62,7 +62,7 @@ pub enum Output {
     /// should now deliver new events to its watch streams.
     StoreAdvanced,
     /// Apply this change to the server's auth tokens. Apply it before sending any reply from the
-    /// same batch of outputs, that is, from the same call to `Node::flush_outputs`.
+    /// same batch of outputs, that is, from the same call to `Node::flush`.
     Token(TokenChange),
     /// Collect `HashKV` results for a corruption check, then report [`Input::HashesGathered`]. The
     /// node starts no other check until then, so the driver must time out a silent peer.

@@ -51,5 +51,5 @@ pub enum Request {
     /// Writes a checkpoint immediately and replies once it is durable (used at shutdown).
     Checkpoint,
     /// Captures a consistent view of the applied state for a backup, without writing to disk.
-    Image,
+    Snapshot,
 }

@@ -20,7 +20,7 @@ use crate::store::mvcc::{BackingFile, Store};
 pub enum RecoverError {
     /// The checkpoint file cannot be read.
     #[error("snap/db: {0}")]
-    Image(#[from] checkpoint::DatabaseError),
+    Database(#[from] checkpoint::DatabaseError),
     /// The rows in the checkpoint's `key` bucket are invalid.
     #[error("snap/db: {0}")]
     Rows(String),

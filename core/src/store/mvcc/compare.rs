@@ -108,7 +108,7 @@ impl View {
             keys_only: !needs_record.contains(&compare.target()),
             ..Default::default()
         };
-        let kvs = self.read_range_if_cached(&request).ok()??.kvs;
+        let kvs = self.range_if_cached(&request).ok()??.kvs;
         let all_hold = kvs.iter().all(|kv| holds_for(compare, kv));
         Some(all_hold && (!kvs.is_empty() || holds_without_key(compare)))
     }

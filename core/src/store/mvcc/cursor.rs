@@ -70,7 +70,7 @@ impl RangeCursor {
 
     /// Reads the next chunk. Only the last chunk has a header, `more` and `count`. Fails if the
     /// range's revision has been compacted since the first chunk.
-    pub fn read_chunk(
+    pub fn next_chunk(
         &mut self,
         view: &View,
     ) -> Result<(Option<pb::ResponseHeader>, Listing), RequestError> {
@@ -78,7 +78,7 @@ impl RangeCursor {
         self.remaining.limit = remaining_limit.min(self.chunk_keys);
         // The total number of keys in the range is counted only once, when the first chunk is read.
         let mut rows = if self.header_and_count.is_none() {
-            let rows = view.list_range(&self.remaining)?;
+            let rows = view.list(&self.remaining)?;
             let header = rows.header();
             if self.remaining.revision <= 0 {
                 self.remaining.revision = header.revision;
@@ -86,7 +86,7 @@ impl RangeCursor {
             self.header_and_count = Some((header, rows.count));
             rows
         } else {
-            view.list_range_uncounted(&self.remaining)?
+            view.list_uncounted(&self.remaining)?
         };
         if let Some(remaining_limit) = &mut self.remaining_limit {
             *remaining_limit -= rows.len() as i64;
@@ -130,7 +130,7 @@ mod tests {
         let mut cursor = RangeCursor::new(range, 1 << 20);
         let mut chunks = Vec::new();
         while !cursor.ended {
-            let chunk = cursor.read_chunk(view).unwrap().1.decode_all().unwrap();
+            let chunk = cursor.next_chunk(view).unwrap().1.decode_all().unwrap();
             let keys = chunk.kvs.iter();
             let keys = keys.map(|kv| String::from_utf8_lossy(&kv.key).into_owned());
             chunks.push(keys.collect());

@@ -323,7 +323,7 @@ mod tests {
                     revision,
                     ..Default::default()
                 };
-                prop_assert_eq!(restored.view().read_range(&all), store.view().read_range(&all));
+                prop_assert_eq!(restored.view().range(&all), store.view().range(&all));
             }
         }
     }

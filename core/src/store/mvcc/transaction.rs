@@ -35,16 +35,13 @@ impl ListedTxn {
 impl View {
     /// Executes a read-only transaction, whose operations must all be ranges. The response header
     /// contains only the revision.
-    pub fn read_transaction(
-        &self,
-        request: &pb::TxnRequest,
-    ) -> Result<pb::TxnResponse, RequestError> {
-        self.list_transaction(request)?.decode_all()
+    pub fn read_txn(&self, request: &pb::TxnRequest) -> Result<pb::TxnResponse, RequestError> {
+        self.list_txn(request)?.decode_all()
     }
 
-    /// Like [`Self::read_transaction`], but defers reading and encoding the values.
+    /// Like [`Self::read_txn`], but defers reading and encoding the values.
     #[doc(hidden, alias = "unstable")]
-    pub fn list_transaction(&self, request: &pb::TxnRequest) -> Result<ListedTxn, RequestError> {
+    pub fn list_txn(&self, request: &pb::TxnRequest) -> Result<ListedTxn, RequestError> {
         loop {
             let pin = self.pin_current();
             let result = self.list_txn_at(pin.revision.0, request);

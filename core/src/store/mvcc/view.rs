@@ -111,15 +111,12 @@ impl View {
 
     /// Executes a range request, with all of etcd's options. The response header contains only the
     /// revision.
-    pub fn read_range(
-        &self,
-        request: &pb::RangeRequest,
-    ) -> Result<pb::RangeResponse, RequestError> {
+    pub fn range(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, RequestError> {
         range::range(&self.shared, None, request)
     }
 
-    /// Like [`Self::read_range`], but returns `None` if the read might have to wait for the disk.
-    pub fn read_range_if_cached(
+    /// Like [`Self::range`], but returns `None` if the read might have to wait for the disk.
+    pub fn range_if_cached(
         &self,
         request: &pb::RangeRequest,
     ) -> Result<Option<pb::RangeResponse>, RequestError> {
@@ -132,20 +129,17 @@ impl View {
         self.shared.damage.check(listing.decode_cached())
     }
 
-    /// Executes a range request like [`Self::read_range`], but defers reading and encoding the
+    /// Executes a range request like [`Self::range`], but defers reading and encoding the
     /// values.
-    pub fn list_range(&self, request: &pb::RangeRequest) -> Result<Listing, RequestError> {
+    pub fn list(&self, request: &pb::RangeRequest) -> Result<Listing, RequestError> {
         range::list(&self.shared, None, request, TotalCount::Exact)
             .map(|listing| listing.deferred(&self.shared.damage))
     }
 
-    /// Like [`Self::list_range`], but the result's `count` can be lower than the number of keys in
+    /// Like [`Self::list`], but the result's `count` can be lower than the number of keys in
     /// the range. Use this method to read a range in pages, because counting all keys at a past
     /// revision takes longer than reading one page.
-    pub fn list_range_uncounted(
-        &self,
-        request: &pb::RangeRequest,
-    ) -> Result<Listing, RequestError> {
+    pub fn list_uncounted(&self, request: &pb::RangeRequest) -> Result<Listing, RequestError> {
         range::list(&self.shared, None, request, TotalCount::Optional)
             .map(|listing| listing.deferred(&self.shared.damage))
     }
@@ -158,7 +152,7 @@ impl View {
 
     /// Computes `HashKV` at `revision`, or at the current revision if it is 0. Fails with
     /// [`RequestError::DamagedValue`] if a file-backed value is damaged.
-    pub fn compute_hash_kv(&self, revision: Revision) -> Result<HashKv, RequestError> {
+    pub fn hash_kv(&self, revision: Revision) -> Result<HashKv, RequestError> {
         hash::hash_kv(self, revision.0)
     }
 

@@ -154,7 +154,7 @@ impl Footprint {
             keys_only,
             ..Default::default()
         };
-        if let Ok(sample) = view.list_range_uncounted(&sample)
+        if let Ok(sample) = view.list_uncounted(&sample)
             && let Some(row_bytes) = sample.encoded_len().checked_div(sample.len())
         {
             self.returned_rows += rows.max(1);
@@ -189,7 +189,7 @@ fn count(view: &View, key: &Bytes, range_end: &Bytes) -> u64 {
         count_only: true,
         ..Default::default()
     };
-    let counted = view.read_range(&request);
+    let counted = view.range(&request);
     counted.map_or(0, |it| it.count.unsigned_abs())
 }
 

@@ -33,7 +33,7 @@ impl WatchReply {
     }
 }
 
-/// The result of [`Hub::next_reply_within`].
+/// The result of [`Hub::next_within`].
 #[derive(Debug)]
 pub enum Pulled {
     /// A response that the budget has admitted.
@@ -76,24 +76,23 @@ impl Hub {
     /// One call scans only a limited part of the MVCC history, so it can return `None` while events
     /// remain. In that case, [`Hub::ready`] reports the stream as ready again, possibly only after
     /// the calls to [`Hub::advance`] that [`Hub::deadline`] requests.
-    pub fn next_reply(&mut self, id: StreamId, view: &View) -> Option<WatchReply> {
+    pub fn next(&mut self, id: StreamId, view: &View) -> Option<WatchReply> {
         loop {
             let (batch_bytes, admit) = (usize::MAX, &mut |_: Offer<'_>| true);
-            let reply =
-                match self.next_reply_within(id, view, ReplyBudget { batch_bytes, admit })? {
-                    Pulled::Reply(reply) => Some(reply),
-                    Pulled::Large(large) => self.read_inline(&large, view),
-                };
+            let reply = match self.next_within(id, view, ReplyBudget { batch_bytes, admit })? {
+                Pulled::Reply(reply) => Some(reply),
+                Pulled::Large(large) => self.read_inline(&large, view),
+            };
             if reply.is_some() {
                 return reply;
             }
         }
     }
 
-    /// Like [`Hub::next_reply`], but leaves a large revision to the caller, and also returns `None`
+    /// Like [`Hub::next`], but leaves a large revision to the caller, and also returns `None`
     /// if `budget` does not admit the response. [`Hub::ready`] does not report that response again.
     #[doc(hidden, alias = "unstable")]
-    pub fn next_reply_within(
+    pub fn next_within(
         &mut self,
         id: StreamId,
         view: &View,

@@ -4,7 +4,7 @@
 //! [`Hub`] owns the streams and watches of one server thread, or of one simulated node. It never
 //! blocks, invokes no callbacks and never drops an event. Its caller, the *driver*, dispatches new
 //! revisions with [`Hub::advance`], finds streams with output with [`Hub::ready`], and pulls
-//! responses with [`Hub::next_reply`] only while the client can accept more.
+//! responses with [`Hub::next`] only while the client can accept more.
 //!
 //! A watcher is either *live* or *behind*, which correspond to etcd's synced and unsynced watchers:
 //!
@@ -95,7 +95,7 @@ const CACHE_RESPONSES: usize = 8;
 const ADVANCE_ROWS_MAX: Size =
     Size::new("watch advance rows", if SMALL_SIZES { 8 } else { 16_384 });
 /// The maximum number of MVCC rows (versions of keys) that are scanned to build the next response
-/// of a watch stream ([`Hub::next_reply`]). At this limit, the call returns so that other work can
+/// of a watch stream ([`Hub::next`]). At this limit, the call returns so that other work can
 /// run.
 const PULL_ROWS_MAX: Size = Size::new("watch pull rows", if SMALL_SIZES { 3 } else { 2048 });
 
@@ -215,7 +215,7 @@ impl Hub {
     ///
     /// To apply backpressure, the caller should stop reading the stream's requests while this
     /// returns `false`. The caller should also take as many responses as it can with
-    /// [`Hub::next_reply`].
+    /// [`Hub::next`].
     pub fn accepts(&self, id: StreamId) -> bool {
         self.streams
             .get(&id)
@@ -280,7 +280,7 @@ impl Hub {
 
     /// Returns the watch streams that may have new responses to send. A returned stream is not
     /// returned again for the same responses. If a stream's client cannot accept the responses now,
-    /// the caller must therefore remember the stream and call [`Hub::next_reply`] for it later.
+    /// the caller must therefore remember the stream and call [`Hub::next`] for it later.
     pub fn ready(&mut self) -> Vec<StreamId> {
         let mut ready = std::mem::take(&mut self.ready);
         ready.retain(|id| {
@@ -321,7 +321,7 @@ impl Hub {
         (self.watchers.len(), behind)
     }
 
-    /// Returns the number of events that are waiting for [`Hub::next_reply`] to send them. Watches
+    /// Returns the number of events that are waiting for [`Hub::next`] to send them. Watches
     /// that are behind (unsynced) are excluded, because their events have not been read from the
     /// store yet.
     pub fn events_pending(&self) -> usize {

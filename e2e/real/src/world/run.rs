@@ -371,8 +371,7 @@ fn read_logs(
 ) -> Checked<LogChecker> {
     let read = |index: usize| {
         let entries = logs::read_with_archive(&cluster[index].data_dir);
-        let entries =
-            entries.map_err(|error| Violation::new("durable.recovered", error))?;
+        let entries = entries.map_err(|error| Violation::new("durable.recovered", error))?;
         Ok((MemberId(index as u64 + 1), MemberLog::from_entries(entries)))
     };
     let logs = (0..cluster.len())

@@ -40,7 +40,7 @@ impl Beginning {
                 is_restored: origin.is_restored,
             };
         }
-        let oldest = lineage.iter().find_map(|it| it.timeline.images.first());
+        let oldest = lineage.iter().find_map(|it| it.timeline.snapshots.first());
         Self {
             revision: oldest.map(|it| it.revision),
             // An entry creates at most one revision.

@@ -292,7 +292,7 @@ impl Inventory {
             ));
         }
         if let (RestorePoint::Newest, Some(newest)) = (point, later.last()) {
-            let refusal = RestoreError::NoImage {
+            let refusal = RestoreError::NoSnapshot {
                 newest: newest.name().to_owned(),
                 older: chosen.name().to_owned(),
             };
@@ -321,7 +321,7 @@ impl Summary {
             .for_timeline(&path)
             .map(|head| head.announced.index)
             .max();
-        let objects = || timeline.images.iter().chain(&timeline.segments);
+        let objects = || timeline.snapshots.iter().chain(&timeline.segments);
         let unannounced =
             |object: &Object| (Some(object.last()) > announced).then_some(object.time.0);
         let written = objects().filter_map(unannounced).max();
@@ -345,7 +345,7 @@ impl Summary {
         if let Some(fork) = heads.fork_of(&path) {
             let mut original = summary.clone();
             let is_shared = |object: &Object| object.last() <= fork.last_shared;
-            original.timeline.images.retain(is_shared);
+            original.timeline.snapshots.retain(is_shared);
             original.timeline.segments.retain(is_shared);
             original.end = fork.end;
             original.complete = Some(Moment(fork.complete_until));
@@ -369,14 +369,14 @@ impl Summary {
     /// Returns the first Raft index whose entry was uploaded but is now missing from the backup
     /// target. Entries that the oldest snapshot covers are ignored.
     pub fn missing(&self) -> Option<u64> {
-        let snapshot = self.timeline.images.first()?;
+        let snapshot = self.timeline.snapshots.first()?;
         self.timeline.missing_after(snapshot.last(), self.end)
     }
 
     /// Returns the revision and time of the earliest restorable state, or `None` until the first
     /// snapshot is uploaded.
     pub fn earliest(&self) -> Option<(i64, Moment)> {
-        let snapshot = self.timeline.images.first()?;
+        let snapshot = self.timeline.snapshots.first()?;
         Some((snapshot.revision, snapshot.time))
     }
 
@@ -422,7 +422,7 @@ impl Summary {
     }
 
     fn has_snapshot(&self, is_wanted: impl Fn(&Object) -> bool) -> bool {
-        self.timeline.images.iter().any(is_wanted)
+        self.timeline.snapshots.iter().any(is_wanted)
     }
 }
 
@@ -506,7 +506,7 @@ fn check_clock(timelines: &[&Summary], time: Moment) -> Result<(), RestoreError>
     let mut objects: Vec<_> = timelines
         .iter()
         .flat_map(|it| {
-            let objects = it.timeline.images.iter().chain(&it.timeline.segments);
+            let objects = it.timeline.snapshots.iter().chain(&it.timeline.segments);
             objects.map(|object| ((it.lineage_start, object.last()), object))
         })
         .collect();

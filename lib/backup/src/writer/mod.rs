@@ -55,7 +55,7 @@ pub struct Settings {
     /// backup, as [`crate::Segment::lease_ttl_min`].
     pub lease_ttl_min: i64,
     /// The maximum interval between two full snapshots.
-    pub image_interval: Duration,
+    pub snapshot_interval: Duration,
     /// The retention period: how far back in time a restore can go. `None` keeps backups forever.
     pub retention: Option<Duration>,
 }
@@ -70,7 +70,7 @@ pub enum Lane {
     /// leaders store their backup progress.
     Log,
     /// Takes and uploads full snapshots.
-    Image,
+    Snapshot,
     /// Checks the backup target for missing objects, and deletes expired objects.
     Upkeep,
     /// Watches the leader's progress, and writes this member's marker.
@@ -93,12 +93,12 @@ pub enum Action {
     },
     /// Capture the store's current state and retain it, so that it can be uploaded later as a full
     /// snapshot. On success, report [`Outcome::Taken`].
-    TakeImage,
-    /// Upload the snapshot from the preceding [`Action::TakeImage`] to this path, then release the
+    TakeSnapshot,
+    /// Upload the snapshot from the preceding [`Action::TakeSnapshot`] to this path, then release the
     /// snapshot. Results in [`Outcome::Uploaded`].
-    UploadImage(String),
-    /// Release the snapshot of the store that [`Action::TakeImage`] took, without uploading it.
-    DiscardImage,
+    UploadSnapshot(String),
+    /// Release the snapshot of the store that [`Action::TakeSnapshot`] took, without uploading it.
+    DiscardSnapshot,
     /// Read the progress records of the cluster's leaders. Each record (a `Head`) states how much
     /// of the Raft log one leader has uploaded. Results in [`Outcome::Heads`].
     ReadHeads,
@@ -202,7 +202,7 @@ pub struct Writer {
     /// epoch is dropped.
     running: [Option<u64>; 4],
     epoch: u64,
-    /// Whether the writer still has to emit [`Action::DiscardImage`], which tells the caller to
+    /// Whether the writer still has to emit [`Action::DiscardSnapshot`], which tells the caller to
     /// release its snapshot of the store. The caller took that snapshot for an upload, but `role`
     /// has changed since then, so the snapshot is no longer needed.
     must_discard: bool,
@@ -312,17 +312,17 @@ impl Writer {
     /// second.
     pub fn poll(&mut self, now: ClockReading) -> Option<(Lane, Action)> {
         self.context.now = now;
-        for lane in [Lane::Log, Lane::Image, Lane::Upkeep, Lane::Monitor] {
+        for lane in [Lane::Log, Lane::Snapshot, Lane::Upkeep, Lane::Monitor] {
             if self.running[lane as usize].is_some() {
                 continue;
             }
-            if lane == Lane::Image && std::mem::take(&mut self.must_discard) {
+            if lane == Lane::Snapshot && std::mem::take(&mut self.must_discard) {
                 // `running` normally stores the current `epoch`, a counter of role changes.
                 // `complete` drops an action's result if the stored value differs from
                 // `self.epoch`. The result of this action is not needed, so store `u64::MAX`, which
                 // never matches.
                 self.running[lane as usize] = Some(u64::MAX);
-                return Some((lane, Action::DiscardImage));
+                return Some((lane, Action::DiscardSnapshot));
             }
             if let Some(action) = self.next_action(lane) {
                 self.running[lane as usize] = Some(self.epoch);
@@ -339,7 +339,9 @@ impl Writer {
             (Lane::Log, _) if is_backing_off => None,
             (Lane::Log, Role::Searching(search)) => search.poll(context),
             (Lane::Log, Role::Writing(session)) => session.poll(context),
-            (Lane::Image, Role::Writing(session)) => session.poll_snapshot(context, is_backing_off),
+            (Lane::Snapshot, Role::Writing(session)) => {
+                session.poll_snapshot(context, is_backing_off)
+            }
             (Lane::Upkeep, Role::Writing(session)) => session.poll_upkeep(context),
             (Lane::Monitor, _) => self.monitor.poll(context),
             _ => None,
@@ -385,7 +387,7 @@ impl Writer {
                     context.notices.push(Notice::Recovered);
                 }
             }
-            (Lane::Image, Role::Writing(session), result) => {
+            (Lane::Snapshot, Role::Writing(session), result) => {
                 session.complete_snapshot(context, result)
             }
             (Lane::Upkeep, Role::Writing(session), result) => {

@@ -96,12 +96,12 @@ mod tests {
                 Action::CopyLog { first, last, .. } => {
                     Outcome::Entries((first..=last).map(entry).collect())
                 }
-                Action::TakeImage => Outcome::Taken {
+                Action::TakeSnapshot => Outcome::Taken {
                     index: status.applied,
                     revision: status.revision,
                     time: status.after.wall,
                 },
-                Action::UploadImage(path) => {
+                Action::UploadSnapshot(path) => {
                     self.put(path, Bytes::new())?;
                     Outcome::Uploaded(0)
                 }
@@ -130,7 +130,7 @@ mod tests {
             ..Bucket::default()
         };
         let mut writer = Writer::new(Settings {
-            image_interval: Duration::from_secs(60),
+            snapshot_interval: Duration::from_secs(60),
             retention: Some(Duration::from_secs(60)),
             ..Settings::default()
         });

@@ -287,7 +287,7 @@ impl TimelineSearch {
                     lineage_start: summary.lineage_start,
                     end: last.last(),
                     complete_until: last.time.0,
-                    needs_snapshot: summary.timeline.images.is_empty(),
+                    needs_snapshot: summary.timeline.snapshots.is_empty(),
                     ..Head::default()
                 };
                 self.headless.push(HeadlessTimeline { head, segments });

@@ -101,7 +101,7 @@ impl SnapshotScheduler {
         match &self.step {
             Step::Idle if !is_failing && self.is_due(context) => {
                 self.step = Step::Take;
-                Some(Action::TakeImage)
+                Some(Action::TakeSnapshot)
             }
             Step::Pinned(snapshot) if snapshot.last() <= upload_limit => {
                 let path =
@@ -110,13 +110,13 @@ impl SnapshotScheduler {
                     path: path.clone(),
                     ..snapshot.clone()
                 });
-                Some(Action::UploadImage(path))
+                Some(Action::UploadSnapshot(path))
             }
             // Release the captured snapshot while uploads are failing. The snapshot keeps old key
             // versions in the store, and so blocks compaction.
             Step::Pinned(_) if is_failing => {
                 self.step = Step::Discard;
-                Some(Action::DiscardImage)
+                Some(Action::DiscardSnapshot)
             }
             _ => None,
         }
@@ -133,7 +133,7 @@ impl SnapshotScheduler {
                 .bytes
                 .saturating_mul(LOG_TO_SNAPSHOT_RATIO)
                 .max(LOG_BYTES_MIN);
-            age >= context.settings.image_interval || self.log_bytes >= log_bytes_max
+            age >= context.settings.snapshot_interval || self.log_bytes >= log_bytes_max
         };
         let is_old = context.stop_at.is_none() && self.newest.as_ref().is_some_and(is_old);
         context.now.monotonic >= self.retry_at && (self.needed_since.is_some() || is_old)
@@ -150,7 +150,7 @@ impl SnapshotScheduler {
                 }),
             ) => {
                 self.step = Step::Pinned(Object {
-                    kind: Kind::Image { index },
+                    kind: Kind::Snapshot { index },
                     revision,
                     time,
                     bytes: 0,

@@ -287,7 +287,7 @@ impl Upkeep {
             let missing = timeline.missing_after(snapshot.last(), end);
             missing.filter(|missing| *missing <= end)
         };
-        let oldest = timeline.images.first();
+        let oldest = timeline.snapshots.first();
         let missing = oldest.and_then(missing_after);
         let lost_snapshot = self.oldest.take().or_else(|| snapshots.newest().cloned());
         // A missing snapshot is not necessarily lost. This leader or a former leader might have
@@ -315,7 +315,7 @@ impl Upkeep {
         self.oldest = oldest.cloned();
         self.missing = missing;
 
-        let newest = timeline.images.last();
+        let newest = timeline.snapshots.last();
         let Some(newest) = newest.filter(|snapshot| missing_after(snapshot).is_none()) else {
             snapshots.request(context.now.monotonic);
             return false;
@@ -359,7 +359,7 @@ impl Upkeep {
                 &lineage,
                 context.now.wall,
                 retention,
-                settings.image_interval,
+                settings.snapshot_interval,
             )
         });
         let objects = objects.unwrap_or_default();

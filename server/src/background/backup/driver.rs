@@ -40,8 +40,8 @@ pub(super) struct Executor {
     pub(super) state: Arc<ServerState>,
     pub(super) wal: Mutex<WalReader>,
     pub(super) snapshots: SnapshotSource,
-    /// The snapshot that is waiting to be uploaded. `Action::TakeImage` stores it here, and
-    /// `Action::UploadImage` or `Action::DiscardImage` removes it.
+    /// The snapshot that is waiting to be uploaded. `Action::TakeSnapshot` stores it here, and
+    /// `Action::UploadSnapshot` or `Action::DiscardSnapshot` removes it.
     pub(super) pending_snapshot: Mutex<Option<CapturedSnapshot>>,
 }
 
@@ -142,7 +142,7 @@ impl Executor {
                 let entries = wal.copy(Index(first), Index(last), bytes_max).await?;
                 Ok(Outcome::Entries(entries))
             }
-            Action::TakeImage => {
+            Action::TakeSnapshot => {
                 let captured = self.snapshots.take().await?;
                 let outcome = Outcome::Taken {
                     index: captured.snapshot.index.0,
@@ -152,7 +152,7 @@ impl Executor {
                 *self.pending_snapshot.lock().await = Some(captured);
                 Ok(outcome)
             }
-            Action::UploadImage(path) => {
+            Action::UploadSnapshot(path) => {
                 // Remove abandoned uploads first, because they may occupy the space that the
                 // snapshot needs.
                 if let Err(error) = self.target.remove_stale_uploads(self.state.cluster.0) {
@@ -164,7 +164,7 @@ impl Executor {
                 let uploaded = upload_snapshot(captured.snapshot, &self.target, &path, metrics);
                 Ok(Outcome::Uploaded(uploaded.await?))
             }
-            Action::DiscardImage => {
+            Action::DiscardSnapshot => {
                 self.pending_snapshot.lock().await.take();
                 Ok(Outcome::Done)
             }

@@ -72,7 +72,7 @@ impl Backup {
         settings.member = state.member.0;
         settings.writer = host::entropy();
         settings.lease_ttl_min = config.min_lease_ttl();
-        settings.image_interval = options.image_interval;
+        settings.snapshot_interval = options.snapshot_interval;
         settings.retention = options.kept;
         let (observer, observations) = Observer::start(event_loop);
         let driver = Driver {

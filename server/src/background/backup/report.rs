@@ -70,7 +70,7 @@ impl Reporter {
             ),
             Notice::Resumed(timeline, entry) => info!(timeline, entry, "resumed continuous backup"),
             Notice::ImageStored(time, bytes) => {
-                metrics.image_taken.set(time.0 / 1000);
+                metrics.snapshot_taken.set(time.0 / 1000);
                 info!(bytes, %time, "uploaded a full snapshot to the backup target");
             }
             Notice::Removed(objects) => info!(objects, "removed old backups"),

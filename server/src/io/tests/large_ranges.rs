@@ -68,7 +68,7 @@ async fn incremental_and_buffered_encoding_agree() {
     // the code path that does not encode incrementally.
     let compressed = plain.clone().send_compressed(Gzip).accept_compressed(Gzip);
     for range in ranges() {
-        let expected = store.view().read_range(&range).unwrap();
+        let expected = store.view().range(&range).unwrap();
         for mut client in [plain.clone(), compressed.clone()] {
             let response = client.range(range.clone()).await.unwrap();
             let response = response.into_inner();
@@ -90,7 +90,7 @@ async fn range_stream_returns_the_whole_range() {
     let plain = echo.client().await.max_decoding_message_size(usize::MAX);
     let compressed = plain.clone().send_compressed(Gzip).accept_compressed(Gzip);
     for range in &ranges()[..4] {
-        let expected = store.view().read_range(range).unwrap();
+        let expected = store.view().range(range).unwrap();
         for mut client in [plain.clone(), compressed.clone()] {
             let stream = client.range_stream(range.clone()).await;
             let mut stream = stream.unwrap().into_inner();

@@ -310,7 +310,7 @@ async fn unread_transactions_wait_for_memory_and_other_connections_do_not() {
     let mut quiet = KvClient::new(connect(&server)).max_decoding_message_size(usize::MAX);
     let mut txn = requests::txn([RequestRange(list()), RequestRange(list())]);
     let response = quiet.txn(txn.clone()).await.unwrap().into_inner();
-    let expected = state.view.read_transaction(&txn).unwrap();
+    let expected = state.view.read_txn(&txn).unwrap();
     assert_eq!(response.responses, expected.responses);
     assert!(response.succeeded && response.header.unwrap().member_id != 0);
     txn.success.truncate(1);

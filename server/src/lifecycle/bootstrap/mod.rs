@@ -28,7 +28,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::disk::{Disk, DiskError};
 use quorate_core::internal::interface::Write;
-use quorate_core::internal::open_directory_with;
+use quorate_core::internal::open_with;
 use quorate_core::lease;
 use quorate_core::lifecycle::needs_operator;
 use quorate_core::node::{RecoverError, Recovered};
@@ -191,7 +191,7 @@ async fn open<D: SharedDisk>(
 ) -> Result<Outcome<D>, BootstrapError> {
     progress.enter(Phase::Log);
     let prefetched = prefetch::spawn(disk.clone(), lease_config(config));
-    let opened = open_directory_with(disk, log, config.v2_policy)?;
+    let opened = open_with(disk, log, config.v2_policy)?;
     progress.enter(match opened {
         Opened::Ready(_) => Phase::Checkpoint,
         Opened::Empty(_) | Opened::Begun(_) => Phase::Others,
@@ -277,9 +277,9 @@ fn log_recovery<D: Disk>(config: &MemberConfig, existing: &ExistingData<D>) {
         snapshot = existing.log.snapshot_index.0,
         commit = existing.log.hard_state.commit,
         image_bytes = existing
-            .image
+            .checkpoint
             .as_ref()
-            .map_or(0, |image| image.bytes().len()),
+            .map_or(0, |file| file.bytes().len()),
         "recovering from the WAL"
     );
     if config.discovery.is_some() {

@@ -417,7 +417,7 @@ async fn read_txn(
     let shared = Arc::clone(&txn);
     // Never run this read on the IO thread, because its values can be on disk.
     let read = budget::read(state, lane, move |view, reservation| {
-        let listed = view.list_transaction(&shared)?;
+        let listed = view.list_txn(&shared)?;
         let buffered = budget::memory_bytes(&listed.ranges, false);
         if form.streams(&listed.ranges) && !budget::is_uncharged(buffered) {
             let streamed = budget::memory_bytes(&listed.ranges, true);
@@ -478,9 +478,9 @@ fn try_read_inline(
         return Ok(Err(Lane::Large));
     }
     if is_lazy {
-        return Ok(Ok(lazy_result(state.view.list_range(range).or_status()?)));
+        return Ok(Ok(lazy_result(state.view.list(range).or_status()?)));
     }
-    let response = state.view.read_range_if_cached(range).or_status()?;
+    let response = state.view.range_if_cached(range).or_status()?;
     Ok(response.map(RangeResult::Materialized).ok_or(Lane::Cold))
 }
 
@@ -492,10 +492,10 @@ async fn read_on_blocking_pool(
 ) -> Result<(RangeResult, Option<Permit>), Status> {
     let read = budget::read(state, lane, move |view, reservation| {
         if lane == Lane::Cold {
-            let result = RangeResult::Materialized(view.read_range(&range)?);
+            let result = RangeResult::Materialized(view.range(&range)?);
             return Ok(reservation.cover(result.memory_bytes()).map(|()| result));
         }
-        let rows = view.list_range(&range)?;
+        let rows = view.list(&range)?;
         let listings = std::slice::from_ref(&rows);
         let is_streamed = form.streams(listings);
         match reservation.cover(budget::memory_bytes(listings, is_streamed)) {
@@ -526,7 +526,7 @@ fn keys_max(range: &pb::RangeRequest, state: &ServerState) -> Result<i64, Status
         count_only: true,
         ..range.clone()
     };
-    let counted = state.view.read_range(&count).or_status()?;
+    let counted = state.view.range(&count).or_status()?;
     Ok(counted.count)
 }
 

@@ -38,10 +38,10 @@ pub(super) fn chunks(
         }
         let ((header, rows), cursor) = if cursor.is_next_within(state.limits.inline_range_keys_max)
         {
-            (cursor.read_chunk(&state.view).or_status()?, cursor)
+            (cursor.next_chunk(&state.view).or_status()?, cursor)
         } else {
             let view = state.view.clone();
-            budget::run_blocking(move || Ok((cursor.read_chunk(&view)?, cursor))).await?
+            budget::run_blocking(move || Ok((cursor.next_chunk(&view)?, cursor))).await?
         };
         let mut chunk = LazyRangeResponse { header, rows };
         permit.revalidate(&state)?;

@@ -133,8 +133,8 @@ pub(crate) async fn start_snapshot(event_loop: &EventLoop) -> Result<StreamedSna
 }
 
 pub(super) async fn pin_applied_state(event_loop: &EventLoop) -> Result<SharedJob, Status> {
-    match event_loop.request(Request::Image).await.or_status()? {
-        Response::Image(job) => Ok(job),
+    match event_loop.request(Request::Snapshot).await.or_status()? {
+        Response::Snapshot(job) => Ok(job),
         _ => Err(mismatch()),
     }
 }
@@ -170,7 +170,7 @@ impl BlobStream {
                 Some(SnapshotChunk::Digest(digest)) => {
                     self.ended = true;
                     let took = self.start.elapsed();
-                    self.metrics.work.image_sent.observe(took);
+                    self.metrics.work.snapshot_sent.observe(took);
                     return Ok(Some(self.message(Bytes::copy_from_slice(&digest))));
                 }
                 Some(SnapshotChunk::Failed(reason)) => return Err(snapshot_error(reason)),

@@ -317,7 +317,7 @@ mod tests {
             txn.end();
         }
         let all = quorate_testkit::requests::range("", "\0");
-        let whole = store.view().read_range(&all).unwrap();
+        let whole = store.view().range(&all).unwrap();
         let stream = pb::RangeStreamResponse {
             range_response: Some(whole.clone()),
         };
@@ -325,7 +325,7 @@ mod tests {
             (ResponseKind::Range, whole.encode_to_vec()),
             (ResponseKind::RangeStream, stream.encode_to_vec()),
         ] {
-            let rows = store.view().list_range(&all).unwrap();
+            let rows = store.view().list(&all).unwrap();
             let header = Some(rows.header());
             let mut message =
                 MessageEncoder::new(&store.view(), LazyRangeResponse { header, rows }, kind)

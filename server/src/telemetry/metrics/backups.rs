@@ -17,7 +17,7 @@ pub struct BackupMetrics {
     /// create a snapshot.
     pub failures: Counter,
     /// The creation time of the latest full snapshot in the backup, as a Unix timestamp in seconds.
-    pub image_taken: Gauge,
+    pub snapshot_taken: Gauge,
     /// The number of times that this member detected a gap in the backup: objects were missing from
     /// the backup target, or Raft entries were purged before they were uploaded.
     pub(crate) losses: Counter,

@@ -110,11 +110,11 @@ pub struct WorkMetrics {
     /// Metrics of the built-in continuous backup.
     pub backups: BackupMetrics,
     /// The time to send a snapshot, either to a client or to a follower.
-    pub image_sent: Histogram,
+    pub snapshot_sent: Histogram,
     /// The time to save a received snapshot.
-    pub image_saved: Histogram,
+    pub snapshot_saved: Histogram,
     /// The time to fsync a received snapshot.
-    pub image_synced: Histogram,
+    pub snapshot_synced: Histogram,
     /// The number of received snapshots that are being loaded or installed.
     pub installing: Gauge,
 
@@ -141,9 +141,9 @@ impl Default for WorkMetrics {
             defragmenting: Gauge::default(),
             backup_spilled: Counter::default(),
             backups: BackupMetrics::default(),
-            image_sent: Histogram::new(FROM_10_MS_TO_655_S),
-            image_saved: Histogram::new(FROM_100_MS_TO_51_S),
-            image_synced: Histogram::new(FROM_1_MS),
+            snapshot_sent: Histogram::new(FROM_10_MS_TO_655_S),
+            snapshot_saved: Histogram::new(FROM_100_MS_TO_51_S),
+            snapshot_synced: Histogram::new(FROM_1_MS),
             installing: Gauge::default(),
             promotions: Counter::default(),
             promotions_refused: Mutex::default(),

@@ -177,10 +177,7 @@ impl Nodes {
                 key: put.to_string().into(),
                 ..Default::default()
             };
-            let found = node
-                .view()
-                .read_range(&request)
-                .expect("the store is intact");
+            let found = node.view().range(&request).expect("the store is intact");
             let version = found.kvs.first().map_or(0, |it| it.version as usize);
             same(
                 "a key's version",
@@ -243,7 +240,7 @@ impl Nodes {
         loop {
             self.cluster.introduce_peers(id);
             let mut outputs = Vec::new();
-            self.cluster.node(id).flush_outputs(&mut outputs);
+            self.cluster.node(id).flush(&mut outputs);
             let (is_idle, deadline) = (outputs.is_empty(), self.cluster.node(id).deadline());
             let has_written = outputs.iter().any(|it| matches!(it, Output::Write(_)));
             for output in outputs {

@@ -291,7 +291,7 @@ impl Step<'_> {
 
 /// The asynchronous WAL, checkpoints and snapshots.
 impl Step<'_> {
-    /// Does all work that needs no further input, as `Node::flush_outputs` does.
+    /// Does all work that needs no further input, as `Node::flush` does.
     pub(super) fn flush(&mut self) {
         loop {
             self.propose_puts();

@@ -144,6 +144,6 @@ fn read_keys(mut file: Bytes) -> Result<pb::RangeResponse, String> {
     state
         .map_err(|it| it.to_string())?
         .view()
-        .read_range(&all_keys())
+        .range(&all_keys())
         .map_err(|it| it.to_string())
 }

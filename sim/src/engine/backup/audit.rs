@@ -17,7 +17,7 @@ pub(super) fn check(sites: &[Site], host: Host, change: &Change, skew_ms: u64) -
         Change::Stored(path, content) => {
             let catalog = Catalog::new([(path.clone(), 0)]);
             let timelines = catalog.clusters.iter().flat_map(|it| &it.timelines);
-            let mut objects = timelines.flat_map(|it| it.images.iter().chain(&it.segments));
+            let mut objects = timelines.flat_map(|it| it.snapshots.iter().chain(&it.segments));
             objects.try_for_each(|object| check_upload(site, object, content, skew_ms))
         }
         // Clones have the same member IDs, and so share the paths of their markers.

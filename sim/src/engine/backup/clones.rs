@@ -84,8 +84,7 @@ pub(super) fn copy(backups: &mut Backups, source: usize, only: Option<usize>) ->
 
 /// Returns the commit index and the members on `disk`, unless a membership change is under way.
 fn settled_membership(setup: &Setup, disk: &SimDisk) -> Option<(u64, Vec<MemberId>)> {
-    let Ok(Opened::Ready(found)) = replica::open_directory(disk.clone(), setup.wal_options())
-    else {
+    let Ok(Opened::Ready(found)) = replica::open(disk.clone(), setup.wal_options()) else {
         return None;
     };
     let committed = found.log.hard_state.commit;
@@ -118,7 +117,7 @@ pub(super) fn restore(backups: &mut Backups, schedule: Schedule) -> Checked<bool
 }
 
 fn force_new_cluster(setup: &Setup, disk: &SimDisk) {
-    let opened = replica::open_directory(disk.clone(), setup.wal_options()).expect(DISK_IS_INTACT);
+    let opened = replica::open(disk.clone(), setup.wal_options()).expect(DISK_IS_INTACT);
     let Opened::Ready(found) = opened else {
         unreachable!("the member has committed entries");
     };

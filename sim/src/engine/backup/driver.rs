@@ -161,11 +161,11 @@ impl Driver {
                 assert!(last <= self.observed.applied, "entry {last} is not applied");
                 Task::CopyLog((first, last), bytes_max.min(self.copy_bytes_max))
             }
-            Action::TakeImage => {
+            Action::TakeSnapshot => {
                 assert!(self.snapshot.is_none(), "a snapshot was never released");
-                Task::TakeSnapshot(machine.request(now.ms * MILLISECOND, |_| Request::Image))
+                Task::TakeSnapshot(machine.request(now.ms * MILLISECOND, |_| Request::Snapshot))
             }
-            Action::UploadImage(path) => {
+            Action::UploadSnapshot(path) => {
                 let job = self.snapshot.take().expect("a snapshot is taken first");
                 // A damaged value or a snapshot from the leader makes this fail.
                 let file = stream_snapshot(&job).map_err(|error| error.to_string());
@@ -177,7 +177,7 @@ impl Driver {
                     Ok(Outcome::Uploaded(bytes))
                 }))
             }
-            Action::DiscardImage => {
+            Action::DiscardSnapshot => {
                 self.snapshot = None;
                 Task::Store(Box::pin(async { Ok(Outcome::Done) }))
             }
@@ -205,7 +205,7 @@ impl Driver {
                 Some(Ok(Outcome::Entries(entries)))
             }
             Task::TakeSnapshot(request) => Some(match machine.take_response(*request)? {
-                Ok(Response::Image(job)) => {
+                Ok(Response::Snapshot(job)) => {
                     let (index, revision) = (job.index().0, job.revision().0);
                     self.snapshot = Some(job);
                     Ok(Outcome::Taken {

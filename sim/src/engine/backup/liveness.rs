@@ -163,7 +163,7 @@ fn check_retention(backups: &Backups, own: &Summary) -> Checked {
     let schedule = backups.sites[backups.production()].schedule;
     let (name, timeline) = (own.name(), &own.timeline);
     let age_ms = |time| wall_clock(backups.now_ms).since(time).as_millis() as u64;
-    let youngest_ms = timeline.images.iter().map(|it| age_ms(it.time)).min();
+    let youngest_ms = timeline.snapshots.iter().map(|it| age_ms(it.time)).min();
     if youngest_ms.is_none_or(|it| it > schedule.snapshot_interval_ms) {
         let evidence = format!("{name} has no snapshot from the last snapshot interval");
         return violation("backup.live", evidence);
@@ -173,12 +173,12 @@ fn check_retention(backups: &Backups, own: &Summary) -> Checked {
         .retention_ms
         .div_ceil(schedule.snapshot_interval_ms) as usize
         + 2;
-    let (oldest, store) = (&timeline.images[0], backups.store.borrow());
+    let (oldest, store) = (&timeline.snapshots[0], backups.store.borrow());
     let is_expired = age_ms(oldest.time) > schedule.retention_ms + schedule.snapshot_interval_ms;
     let mut segments = timeline.segments.iter();
     let heads = store.paths(&format!("/heads/{name}."));
-    let leak = if timeline.images.len() > kept_max {
-        format!("{name} has {} snapshots", timeline.images.len())
+    let leak = if timeline.snapshots.len() > kept_max {
+        format!("{name} has {} snapshots", timeline.snapshots.len())
     } else if let Some(segment) = segments.find(|it| is_expired && it.last() <= oldest.last()) {
         format!("{} precedes the oldest snapshot", segment.path)
     } else if heads.len() > 1 {
@@ -200,14 +200,18 @@ pub(super) async fn check_loss_detection(backups: &mut Backups, loss: Loss) -> C
         return Ok(());
     };
     let (name, timeline) = (own.name(), &own.timeline);
-    let newest = timeline.images.last().map_or(0, |it| it.last());
+    let newest = timeline.snapshots.last().map_or(0, |it| it.last());
     let needed = timeline.segments.iter().filter(|it| it.last() > newest);
     let needed: Vec<_> = needed.map(|it| it.path.clone()).collect();
     let lost = match (loss, needed.last()) {
         (Loss::Timeline, _) => backups.store.borrow().paths(name),
         (Loss::LastSegment, Some(last)) => vec![last.clone()],
         (Loss::AnySegment, Some(_)) => vec![backups.random.pick(&needed).clone()],
-        _ => timeline.images.iter().map(|it| it.path.clone()).collect(),
+        _ => timeline
+            .snapshots
+            .iter()
+            .map(|it| it.path.clone())
+            .collect(),
     };
     for path in lost {
         backups.log(format!("the store loses {path}"));

@@ -96,14 +96,14 @@ fn covers(paths: &[&String], timeline: &str, index: u64) -> bool {
     let catalog = Catalog::new(paths.map(|path| ((*path).clone(), 0)));
     let mut timelines = catalog.clusters.iter().flat_map(|it| &it.timelines);
     timelines.any(|timeline| {
-        let snapshots = timeline.images.iter().map(|it| it.last());
+        let snapshots = timeline.snapshots.iter().map(|it| it.last());
         let Some(base) = snapshots.filter(|it| *it <= index).max() else {
             return false;
         };
         let has = |wanted: u64| {
             timeline.segments.iter().any(|it| match it.kind {
                 Kind::Segment { first, last } => (first..=last).contains(&wanted),
-                Kind::Image { .. } => false,
+                Kind::Snapshot { .. } => false,
             })
         };
         (base + 1..=index).all(has)

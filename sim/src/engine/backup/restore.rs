@@ -119,8 +119,8 @@ impl Listing {
 
 fn replay(store: &Store, plan: Plan) -> Result<RestoredState, RestoreError> {
     let read = |path: &str| store.objects[path].content.clone();
-    let snapshot = read(&plan.recipe.image.path);
-    let mut verifier = SnapshotVerifier::new(&plan.recipe.image);
+    let snapshot = read(&plan.recipe.snapshot.path);
+    let mut verifier = SnapshotVerifier::new(&plan.recipe.snapshot);
     snapshot.chunks(5_000).for_each(|it| verifier.update(it));
     verifier.finish()?;
     let snapshot = snapshot.slice(..snapshot.len().saturating_sub(SHA256_BYTES));

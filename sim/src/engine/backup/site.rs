@@ -315,7 +315,7 @@ impl Site {
         settings.member = machine.id.0;
         settings.writer = mix(machine.settings.seed ^ mix(machine.id.0 ^ now_ms));
         settings.lease_ttl_min = self.setup.lease_config().ttl_min;
-        settings.image_interval = Duration::from_millis(self.schedule.snapshot_interval_ms);
+        settings.snapshot_interval = Duration::from_millis(self.schedule.snapshot_interval_ms);
         let retention_ms = self.members[member].retention_ms;
         let retention_ms = retention_ms.or(Some(self.schedule.retention_ms));
         let retention_ms = retention_ms.filter(|it| *it != u64::MAX);

@@ -58,12 +58,12 @@ impl Checkers {
             return None;
         }
         let (leader_view, others) = self.views(machines)?;
-        let hash = leader_view.compute_hash_kv(Revision(0)).ok()?;
+        let hash = leader_view.hash_kv(Revision(0)).ok()?;
         let differing = others.iter().find(|(_, other)| {
             // A peer also counts as a mismatch if its revision or compact revision is higher than
             // the leader's. The leader can detect that only if the peer returns a hash. If the
             // requested revision is already compacted on the peer, the peer returns only an error.
-            let can_hash = other.compute_hash_kv(hash.hash_revision).is_ok();
+            let can_hash = other.hash_kv(hash.hash_revision).is_ok();
             let is_ahead = other.revision() > leader_view.revision()
                 || other.compact_revision() > leader_view.compact_revision();
             can_hash && is_ahead || differs(hash, other)
@@ -119,7 +119,7 @@ impl Checkers {
 }
 
 fn differs(hash: HashKv, other: &View) -> bool {
-    let other = other.compute_hash_kv(hash.hash_revision);
+    let other = other.hash_kv(hash.hash_revision);
     other.is_ok_and(|other| {
         other.compact_revision == hash.compact_revision && other.hash != hash.hash
     })

@@ -97,7 +97,7 @@ impl Checkers {
         let Some(free_bytes) = self.setup.options.quota_room_bytes else {
             return Ok(());
         };
-        let held = view.read_range(&state::everything());
+        let held = view.range(&state::everything());
         let kvs = held.expect("the current revision can be read").kvs;
         let empty_bytes = self.setup.quota_bytes() as u64 - free_bytes;
         let sizes = (view.size_bytes(), empty_bytes);

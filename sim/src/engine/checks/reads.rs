@@ -85,8 +85,8 @@ impl Checkers {
         };
         match call {
             Call::Read(request) | Call::SerializableRead(request) => {
-                let cached = view.read_range_if_cached(request).transpose();
-                let result = cached.unwrap_or_else(|| view.read_range(request));
+                let cached = view.range_if_cached(request).transpose();
+                let result = cached.unwrap_or_else(|| view.range(request));
                 if result.as_ref().is_err_and(|it| process.is_excused(it)) {
                     return Ok(None);
                 }
@@ -94,7 +94,7 @@ impl Checkers {
                 Ok(result.ok().map(ReadResult::Range))
             }
             Call::ReadTxn(request) => {
-                let result = view.read_transaction(request);
+                let result = view.read_txn(request);
                 if result.as_ref().is_err_and(|it| process.is_excused(it)) {
                     return Ok(None);
                 }

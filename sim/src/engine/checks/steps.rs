@@ -469,7 +469,7 @@ impl Checkers {
             self.audit_content(process, recorder)?;
             self.audit_durable_wal(&machines[&member])?;
             let view = process.node.view();
-            let hash = view.compute_hash_kv(Revision(0));
+            let hash = view.hash_kv(Revision(0));
             let final_state = FinalState {
                 applied: self.raft.position(member).applied,
                 revision: view.revision().0,
@@ -491,7 +491,7 @@ impl Checkers {
         let (now, compacted) = (view.revision().0, view.compact_revision().0);
         let at = (now + compacted.max(1)) / 2;
         let has_stable_hash = at > compacted && !self.ledger.model().is_empty_at(at);
-        let hash = view.compute_hash_kv(Revision(at)).ok()?;
+        let hash = view.hash_kv(Revision(at)).ok()?;
         has_stable_hash.then_some((at, hash.hash))
     }
 }

@@ -204,7 +204,7 @@ impl World {
                 writes: *writes,
             },
             Call::Checkpoint => Request::Checkpoint,
-            Call::Backup => Request::Image,
+            Call::Backup => Request::Snapshot,
             Call::ChangeMembers(change) => Request::ChangeMembers(change.clone()),
             Call::Transfer => {
                 // A leader that named itself as the target would keep its leadership.
@@ -363,7 +363,7 @@ impl World {
                 (lease, writes),
                 &result,
             )?,
-            (_, Ok(Response::Image(job))) => self.begin_backup(member, job.clone()),
+            (_, Ok(Response::Snapshot(job))) => self.begin_backup(member, job.clone()),
             _ => {}
         }
         check_reply(&mut self.cx, member, &pending, &result)?;

@@ -67,7 +67,7 @@ impl SlowRead {
         if let Some(cursor) = self.cursor.as_mut().filter(|_| self.rows.is_none()) {
             // A chunk that the server may read on its IO thread must be small.
             let keys_max = (1..=64).find(|keys| cursor.is_next_within(*keys));
-            let (header, rows) = cursor.read_chunk(view).map_err(Failure::Error)?;
+            let (header, rows) = cursor.next_chunk(view).map_err(Failure::Error)?;
             if keys_max.is_some_and(|keys| rows.len() as i64 > keys) {
                 return Err(Failure::WrongLength);
             }
@@ -147,7 +147,7 @@ pub(crate) fn maybe_start(cx: &mut Context, member: MemberId, call: &Call) -> Ch
             _ => RangeCursor::with_first_chunk(request, bytes, keys as i64),
         });
     } else {
-        let rows = match view.list_range(&request) {
+        let rows = match view.list(&request) {
             Ok(rows) => rows,
             Err(error) => return finish(cx, member, &read, Err(Failure::Error(error))),
         };

@@ -97,7 +97,7 @@ fn fill_stream(
     ensure(!hub.accepts(stream), "a full stream accepts requests")?;
     for position in 0..QUEUED_RESPONSES_MAX {
         let response = hub
-            .next_reply(stream, &view)
+            .next(stream, &view)
             .map(|it| it.response)
             .ok_or("a response was lost")?;
         let is_right = response.created && response.canceled == (position > 0);

@@ -108,12 +108,10 @@ impl World {
             };
             let batch_bytes = usize::MAX;
             let budget = ReplyBudget { batch_bytes, admit };
-            let reply = match process.hub.next_reply_within(stream, &view, budget) {
+            let reply = match process.hub.next_within(stream, &view, budget) {
                 Some(Pulled::Reply(reply)) => Some(reply),
                 // The simulated page cache can miss at the same step of every second attempt.
-                Some(Pulled::Large(_)) => {
-                    (0..4).find_map(|_| process.hub.next_reply(stream, &view))
-                }
+                Some(Pulled::Large(_)) => (0..4).find_map(|_| process.hub.next(stream, &view)),
                 None => None,
             };
             process.hub.set_client_waiting(stream, is_denied);

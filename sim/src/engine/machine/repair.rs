@@ -69,7 +69,7 @@ impl DamageSearch {
         self.reported = std::mem::take(&mut self.found);
         for damage in &self.reported {
             node.view().find_damaged_value();
-            node.handle_input(now, Input::FileDamaged(damage.clone()));
+            node.handle(now, Input::FileDamaged(damage.clone()));
         }
         let (files, values) = (node.damage().len(), node.damaged_values());
         for fetch in self.fetches.extract_if(.., |it| it.arrives_at <= now) {
@@ -78,7 +78,7 @@ impl DamageSearch {
                 node.view().rows_checksum(),
             );
             in_flight.on_input(&input);
-            node.handle_input(now, input);
+            node.handle(now, input);
             assert_eq!(
                 node.view().rows_checksum(),
                 before,

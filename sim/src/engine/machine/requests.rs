@@ -49,7 +49,7 @@ impl<S, E> Machine<S, E> {
         if let Some(process) = &mut self.process {
             process
                 .responses
-                .retain(|_, it| !matches!(it, Some(Ok(Response::Image(_)))));
+                .retain(|_, it| !matches!(it, Some(Ok(Response::Snapshot(_)))));
         }
     }
 

@@ -64,7 +64,7 @@ impl<S, E> Machine<S, E> {
         let received = Input::SnapshotReceived {
             from,
             message,
-            image,
+            snapshot: image,
         };
         Ok((index, received))
     }

@@ -87,7 +87,7 @@ impl<S, E> Machine<S, E> {
         self.measure_disk();
         let process = self.process_mut();
         if let Some(space) = process.space.measured {
-            process.node.handle_input(now, Input::SpaceMeasured(space));
+            process.node.handle(now, Input::SpaceMeasured(space));
         }
     }
 

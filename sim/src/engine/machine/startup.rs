@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_core::checkpoint::{self, MemberRecord};
 use quorate_core::internal::interface::{Config, InFlight, RequestIds, Write};
-use quorate_core::internal::{SpaceMonitor, V2Policy, open_directory_with};
+use quorate_core::internal::{SpaceMonitor, V2Policy, open_with};
 use quorate_core::lease;
 use quorate_core::node::{LogContents, Node, Recovered};
 use quorate_core::replica::OpenError;
@@ -87,7 +87,7 @@ impl<S, E> Machine<S, E> {
         // behind it.
         let is_late = self.choices.chance(400_000);
         let mut preloaded = (!is_late).then(|| self.preload(lease)).flatten();
-        let opened = open_directory_with(self.disk.clone(), self.wal_options(), V2Policy::Refuse)?;
+        let opened = open_with(self.disk.clone(), self.wal_options(), V2Policy::Refuse)?;
         if is_late {
             preloaded = self.preload(lease);
         }

@@ -108,15 +108,15 @@ impl<S, E> Machine<S, E> {
             process.batch_requests(now);
         }
         if process.inbox.is_empty() || process.node.deadline() <= now {
-            process.node.handle_input(now, Input::Wake);
+            process.node.handle(now, Input::Wake);
         }
         for input in process.inbox.drain(..) {
             on_input(&mut process.host, &process.node, &input, now);
             process.in_flight.on_input(&input);
-            process.node.handle_input(now, input);
+            process.node.handle(now, input);
         }
         let mut outputs = std::mem::take(&mut process.outputs);
-        process.node.flush_outputs(&mut outputs);
+        process.node.flush(&mut outputs);
         process.node.check();
         outputs
             .iter()
@@ -290,7 +290,7 @@ impl<S, E> Machine<S, E> {
 impl<S> Process<S> {
     /// Moves requests from the inbox to the batcher, or back.
     fn batch_requests(&mut self, now: Time) {
-        let in_flight = ProposalBatcher::requests_in_flight(&self.node);
+        let in_flight = ProposalBatcher::in_flight(&self.node);
         self.batcher.batch(now, in_flight, &mut self.inbox);
     }
 }

@@ -407,7 +407,7 @@ fn finish_initial_corruption_check(
 
 fn hash(view: &View, revision: Revision) -> Result<MemberHash, RequestError> {
     let newest = view.revision();
-    let hash = view.compute_hash_kv(revision)?;
+    let hash = view.hash_kv(revision)?;
     let newest = newest.max(hash.hash_revision);
     Ok(MemberHash { hash, newest })
 }

@@ -179,7 +179,7 @@ impl<'a> Original<'a> {
 
 /// Returns whether a member would run on `disk`, other than with an empty data directory.
 fn can_start(disk: &SimDisk, plan: &RestorePlan) -> bool {
-    match replica::open_directory(disk.clone(), plan.log.clone()) {
+    match replica::open(disk.clone(), plan.log.clone()) {
         Ok(Opened::Ready(found)) => found.recover_state(lease::Config::default(), None).is_ok(),
         Ok(Opened::Begun(_)) => true,
         Ok(Opened::Empty(_)) | Err(_) => false,

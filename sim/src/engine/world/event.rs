@@ -120,14 +120,14 @@ pub enum StepKind {
 impl fmt::Display for StepKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Start => "at startup (replica::open_directory, ExistingData::recover_state)",
-            Self::Turn => "during a Raft step (Node::flush_outputs, Hub::advance)",
+            Self::Start => "at startup (replica::open, ExistingData::recover_state)",
+            Self::Turn => "during a Raft step (Node::flush, Hub::advance)",
             Self::Append => "during a WAL append (Replica::append)",
             Self::Sync => "during a WAL fsync (Replica::finish_batch)",
             Self::FailedSync => "during a failed WAL fsync (Replica::finish_batch)",
             Self::Image => "while writing a checkpoint or backup (checkpoint::Job)",
             Self::Snapshot => "while receiving a snapshot (checkpoint::SnapshotFileWriter)",
-            Self::Pull => "while delivering watch events (Hub::next_reply)",
+            Self::Pull => "while delivering watch events (Hub::next)",
             Self::Other => "between Raft steps",
         })
     }

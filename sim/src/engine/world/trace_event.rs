@@ -301,7 +301,7 @@ fn digest(result: &Reply) -> Vec<u8> {
         Ok(Response::DeleteRange(response)) => response.encode_to_vec(),
         Ok(Response::Txn(response)) => response.encode_to_vec(),
         Ok(Response::ReadReady) => Vec::new(),
-        Ok(Response::Image(job)) => job.index().0.to_be_bytes().to_vec(),
+        Ok(Response::Snapshot(job)) => job.index().0.to_be_bytes().to_vec(),
         // Only the message reaches a client, as for any error outside etcd's table.
         Err(error @ RequestError::DamagedValue { .. }) => {
             digest(&Err(RequestError::Other(error.to_string().into())))

@@ -113,7 +113,7 @@ impl Record {
             range_end: vec![0].into(),
             ..RangeRequest::default()
         };
-        let found = node.view().read_range(&all_keys).map(|it| it.kvs);
+        let found = node.view().range(&all_keys).map(|it| it.kvs);
         let found = found.unwrap_or_default().into_iter();
         let keys = found.map(|kv| ((member, kv.key.to_vec()), kv));
         // This range covers all of the member's keys, because simulated keys are shorter than 64

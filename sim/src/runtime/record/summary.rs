@@ -292,7 +292,7 @@ pub fn response(response: &Response) -> String {
             format!("leases {}", ids.join(", "))
         }
         Response::ReadReady => "read index confirmed".to_owned(),
-        Response::Image(job) => format!("snapshot at index {}", job.index().0),
+        Response::Snapshot(job) => format!("snapshot at index {}", job.index().0),
         Response::Checkpointed(index) => format!("checkpoint written at index {}", index.0),
         Response::LeaderTransferred(to) => format!("leadership transferred to {:x}", to.0),
         Response::Members(members) => format!("{} members", members.len()),

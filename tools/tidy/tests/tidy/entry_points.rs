@@ -41,7 +41,7 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
         &["Content::new", "Content::release", "Content::with_prefetch"],
     ),
     (
-        "`replica::open_directory` calls these too. The server calls them earlier to check `--wal-dir`.",
+        "`replica::open` calls these too. The server calls them earlier to check `--wal-dir`.",
         &["replica::prepare", "wal::exists"],
     ),
     (
@@ -53,11 +53,11 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
         &["ValueReads::ranges"],
     ),
     (
-        "The simulator reaches these through `View::read_transaction`.",
-        &["ListedTxn::decode_all", "View::list_transaction"],
+        "The simulator reaches these through `View::read_txn`.",
+        &["ListedTxn::decode_all", "View::list_txn"],
     ),
     (
-        "The simulator reaches these through `Hub::next_reply`.",
+        "The simulator reaches these through `Hub::next`.",
         &["Hub::finish_large", "LargeRevision::read_responses"],
     ),
     (

@@ -246,7 +246,7 @@ pub enum SnapshotRecoveryError {
     Disk(#[from] DiskError),
     /// The current `db` file cannot be loaded.
     #[error("snap/db: {0}")]
-    Image(#[from] DatabaseError),
+    Database(#[from] DatabaseError),
 }
 
 /// Returns the applied index of the current checkpoint, or 0 if there is none.

@@ -27,7 +27,7 @@ fn opened(disk: &TestDisk) -> Result<Opened<TestDisk>, OpenError> {
         segment_bytes: 2048,
         ..Options::default()
     };
-    open_directory(disk.clone(), log)
+    open(disk.clone(), log)
 }
 
 fn new_replica() -> (TestDisk, Replica<TestDisk>) {
@@ -202,7 +202,7 @@ fn acknowledged_writes_survive_power_loss_at_any_point() {
             let last = base + found.log.entries.len() as u64;
             assert!(last >= acknowledged, "{context}: the log ends at {last}");
             if let Some(preloaded) = preloaded {
-                let checkpoint = found.image.clone().expect(&context);
+                let checkpoint = found.checkpoint.clone().expect(&context);
                 let state =
                     apply::load_state(checkpoint, lease::Config::default()).expect(&context);
                 assert_eq!(
@@ -329,7 +329,7 @@ fn checkpoint_without_a_wal_is_rejected() {
     let disk = TestDisk::default();
     checkpoint_at(&disk, 9).unwrap();
     let error = opened(&disk).err();
-    assert!(matches!(error, Some(OpenError::ImageWithoutLog)));
+    assert!(matches!(error, Some(OpenError::CheckpointWithoutWal)));
 }
 
 #[test]

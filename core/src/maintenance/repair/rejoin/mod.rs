@@ -401,7 +401,7 @@ impl Joiner {
         cluster: ClusterId,
         member: MemberId,
     ) -> Result<Step<D>, OpenError> {
-        let opened = replica::open_directory(disk.clone(), self.settings.wal.clone())?;
+        let opened = replica::open(disk.clone(), self.settings.wal.clone())?;
         let Opened::Empty(empty) = opened else {
             let reason = "another process has written a WAL to the data directory";
             return Ok(Step::Stop(reason.to_owned()));
@@ -413,11 +413,11 @@ impl Joiner {
     }
 }
 
-/// Returns why the result of [`replica::open_directory`] calls for a rejoin, if it does.
+/// Returns why the result of [`replica::open`] calls for a rejoin, if it does.
 pub fn cause_of_opened<D: Disk>(opened: &Opened<D>) -> Option<Cause> {
     match opened {
         Opened::Ready(_) => None,
-        Opened::Begun(found) if found.image.is_some() => Some(Cause::Damaged(
+        Opened::Begun(found) if found.checkpoint.is_some() => Some(Cause::Damaged(
             "a checkpoint exists, but the WAL has no hard state".to_owned(),
         )),
         Opened::Empty(_) | Opened::Begun(_) => Some(Cause::Missing),

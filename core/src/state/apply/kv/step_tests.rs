@@ -109,7 +109,7 @@ fn state_with_keys() -> State {
 fn visible(state: &State) -> impl PartialEq + std::fmt::Debug + use<> {
     let view = state.store.view();
     let leases: Vec<_> = state.lessor.export().collect();
-    let all = view.read_range(&range_request("\0", "\0"));
+    let all = view.range(&range_request("\0", "\0"));
     (all, view.history((0, 0), usize::MAX).unwrap(), leases)
 }
 

@@ -339,8 +339,8 @@ fn response_mode_does_not_affect_the_state() {
         let unwanted = other.txn_in_mode(request, ResponseMode::Unwanted);
         assert_eq!(wanted.map(|_| ()), unwanted.map(|_| ()));
         assert_eq!(
-            one.store.view().compute_hash_kv(Revision(0)),
-            other.store.view().compute_hash_kv(Revision(0))
+            one.store.view().hash_kv(Revision(0)),
+            other.store.view().hash_kv(Revision(0))
         );
     }
     assert_eq!(one.store.revision(), Revision(3));

@@ -62,13 +62,9 @@ fn store() -> (Store, Arc<Device>) {
 fn nonblocking_reads_stop_at_a_cold_value() {
     let (store, device) = store();
     let (view, request) = (store.view(), range("a", "d"));
-    assert!(
-        view.read_range_if_cached(&range("a", ""))
-            .unwrap()
-            .is_some()
-    );
-    assert_eq!(view.read_range_if_cached(&request), Ok(None));
-    let (mut listing, mut out) = (view.list_range(&request).unwrap(), Vec::new());
+    assert!(view.range_if_cached(&range("a", "")).unwrap().is_some());
+    assert_eq!(view.range_if_cached(&request), Ok(None));
+    let (mut listing, mut out) = (view.list(&request).unwrap(), Vec::new());
     listing.encode_cached_into(&mut out, usize::MAX).unwrap();
     assert_eq!(
         (listing.len(), device.blocking_reads.load(Ordering::Relaxed)),
@@ -135,12 +131,12 @@ fn watches_wait_for_cold_values_without_blocking() {
         };
         let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
         hub.handle(now, stream, pb::WatchRequest { request_union }, &view);
-        assert!(hub.next_reply(stream, &view).unwrap().response.created);
+        assert!(hub.next(stream, &view).unwrap().response.created);
         put(&mut store, "c", "new");
         hub.advance(now, &view);
         assert_eq!(
             (
-                hub.next_reply(stream, &view).map(|it| it.response),
+                hub.next(stream, &view).map(|it| it.response),
                 hub.deadline()
             ),
             (None, now)
@@ -152,10 +148,10 @@ fn watches_wait_for_cold_values_without_blocking() {
 #[test]
 fn an_unreadable_value_is_reported_for_repair() {
     let (store, _) = store();
-    let error = store.view().read_range(&range("u", "")).unwrap_err();
+    let error = store.view().range(&range("u", "")).unwrap_err();
     assert!(
         matches!(&error, RequestError::DamagedValue { damage, .. } if damage.problem.contains("cannot be read"))
     );
-    assert_eq!(store.view().compute_hash_kv(Revision(0)), Err(error));
+    assert_eq!(store.view().hash_kv(Revision(0)), Err(error));
     assert_eq!(store.damage().count(), 1);
 }

@@ -40,7 +40,7 @@ fn read(view: &View, done: &AtomicBool) -> usize {
     let mut reads = 0;
     let mut last = 0;
     while !done.load(Ordering::Acquire) || reads == 0 {
-        let response = view.read_range(&range("\0", "\0")).unwrap();
+        let response = view.range(&range("\0", "\0")).unwrap();
         let revision = response.header.as_ref().unwrap().revision;
         assert!(revision >= last, "the revision decreased");
         last = revision;
@@ -57,7 +57,7 @@ fn read(view: &View, done: &AtomicBool) -> usize {
                     (revision, expected.as_bytes())
                 );
             }
-            let count = view.read_range(&pb::RangeRequest {
+            let count = view.range(&pb::RangeRequest {
                 count_only: true,
                 revision,
                 ..range("\0", "\0")
@@ -119,7 +119,7 @@ fn hash_during_snapshot_installs_matches_one_snapshot() {
         (1..=txns).for_each(|number| write_all(&mut store, number));
         store
     };
-    let hash = |view: &View| view.compute_hash_kv(Revision(0)).unwrap().hash;
+    let hash = |view: &View| view.hash_kv(Revision(0)).unwrap().hash;
     let known = [1, 2].map(|txns| hash(&written(txns).view()));
     assert_ne!(known[0], known[1]);
     let mut store = written(1);

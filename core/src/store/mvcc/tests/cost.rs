@@ -118,7 +118,7 @@ fn leftover_rows_in_a_db_file_are_not_hashed() {
     let mut with_leftover = restored(history(&store), Some(Revision(3)));
     compact_fully(&mut store, 3);
     let clean = restored(history(&store), Some(Revision(3)));
-    let hash = |store: &Store| store.view().compute_hash_kv(Revision(0));
+    let hash = |store: &Store| store.view().hash_kv(Revision(0));
     assert_eq!(hash(&with_leftover), hash(&clean));
     update_and_request_compaction(&mut with_leftover, "other");
     finish_compactions(&mut with_leftover);

@@ -33,7 +33,7 @@ fn history(store: &Store) -> Vec<Row> {
 
 /// Reads all keys at the current revision.
 fn read_all(store: &Store) -> pb::RangeResponse {
-    store.view().read_range(&range("\0", "\0")).unwrap()
+    store.view().range(&range("\0", "\0")).unwrap()
 }
 
 fn compact_fully(store: &mut Store, revision: i64) {

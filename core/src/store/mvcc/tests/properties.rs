@@ -169,13 +169,11 @@ impl Harness {
                 // The store and the model both sort stably, so even ties have the same order.
                 let expected = self.model.range(&request);
                 assert_eq!(
-                    self.store.view().read_range(&request),
+                    self.store.view().range(&request),
                     expected.clone().map_err(Into::into),
                     "{request:?}"
                 );
-                if let (Ok(listing), Ok(expected)) =
-                    (self.store.view().list_range(&request), expected)
-                {
+                if let (Ok(listing), Ok(expected)) = (self.store.view().list(&request), expected) {
                     let encoded = encode_incrementally(listing);
                     assert_eq!(encoded, expected.encode_to_vec(), "{request:?}");
                 }
@@ -193,7 +191,7 @@ impl Harness {
                         .as_ref()
                         .is_ok_and(|it| it.compact_revision == compacted)
                 {
-                    let actual = self.store.view().compute_hash_kv(Revision(revision));
+                    let actual = self.store.view().hash_kv(Revision(revision));
                     assert_eq!(actual, expected.map_err(Into::into), "hash at {revision}");
                 }
             }
@@ -339,7 +337,7 @@ proptest! {
         harness.check();
         for revision in 1..=harness.model.revision {
             let request = pb::RangeRequest { revision, ..super::range("\0", "\0") };
-            prop_assert_eq!(harness.store.view().read_range(&request), harness.model.range(&request).map_err(Into::into));
+            prop_assert_eq!(harness.store.view().range(&request), harness.model.range(&request).map_err(Into::into));
         }
     }
 }

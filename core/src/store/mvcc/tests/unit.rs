@@ -25,13 +25,13 @@ fn restored(rows: Vec<Row>, scheduled: Option<i64>, finished: Option<i64>) -> St
 #[test]
 fn hash_kv_matches_etcd_test_vectors() {
     let mut store = Store::new();
-    let hash = |store: &Store| store.view().compute_hash_kv(Revision(0)).unwrap().hash;
+    let hash = |store: &Store| store.view().hash_kv(Revision(0)).unwrap().hash;
     assert_eq!(hash(&store), 1_084_519_789);
     put(&mut store, "foo", "bar");
     assert_eq!(hash(&store), 3_305_255_506);
     delete(&mut store, "foo");
     assert_eq!(hash(&store), 2_489_925_301);
-    let first = store.view().compute_hash_kv(Revision(2)).unwrap();
+    let first = store.view().hash_kv(Revision(2)).unwrap();
     assert_eq!(
         (first.hash, first.compact_revision, first.hash_revision),
         (3_305_255_506, Revision(-1), Revision(2))
@@ -52,7 +52,7 @@ fn hash_kv_matches_etcd_before_and_after_compactions() {
     // The closure returns two values: the hash at `revision`, and the compact revision that was
     // used to compute the hash.
     let hash = |revision| {
-        let result = view.compute_hash_kv(Revision(revision)).unwrap();
+        let result = view.hash_kv(Revision(revision)).unwrap();
         (result.hash, result.compact_revision.0)
     };
     assert_eq!(hash(0), (2_325_219_536, -1));
@@ -66,10 +66,7 @@ fn hash_kv_matches_etcd_before_and_after_compactions() {
     assert_eq!(hash(0), (4_012_545_367, 7));
     assert_eq!(hash(5), (1_416_966_122, -1));
     assert_eq!(hash(7), (2_610_168_427, 5));
-    assert_eq!(
-        view.compute_hash_kv(Revision(6)),
-        Err(RequestError::Compacted)
-    );
+    assert_eq!(view.hash_kv(Revision(6)), Err(RequestError::Compacted));
     delete(&mut store, "c");
     assert_eq!([hash(0), hash(8)], [(2_025_187_693, 7); 2]);
     compact_fully(&mut store, 8);
@@ -173,7 +170,7 @@ fn compaction_to_revision_zero_does_not_freeze_the_current_hash() {
     let mut store = Store::new();
     compact_fully(&mut store, 0);
     put(&mut store, "k", "");
-    let hash = |revision| store.view().compute_hash_kv(Revision(revision));
+    let hash = |revision| store.view().hash_kv(Revision(revision));
     assert_eq!(hash(0), hash(2));
 }
 
@@ -205,7 +202,7 @@ fn reads_at_the_compact_revision_work_and_below_it_do_not() {
     put(&mut store, "k", "2");
     store.compact(Revision(3)).unwrap();
     let at = |revision| {
-        store.view().read_range(&pb::RangeRequest {
+        store.view().range(&pb::RangeRequest {
             revision,
             ..range("k", "")
         })
@@ -303,7 +300,7 @@ fn keys_only_range_keeps_the_lease() {
         keys_only: true,
         ..range("a", "z")
     };
-    let plain = store.view().read_range(&request).unwrap().kvs;
+    let plain = store.view().range(&request).unwrap().kvs;
     for kv in plain {
         assert_eq!((kv.lease, kv.value.len(), kv.version), (7, 0, 1));
     }
@@ -311,7 +308,7 @@ fn keys_only_range_keeps_the_lease() {
         sort_target: 4,
         ..request
     };
-    let sorted = store.view().read_range(&by_value).unwrap();
+    let sorted = store.view().range(&by_value).unwrap();
     assert_eq!(keys(&sorted), ["b", "a"]);
     for kv in sorted.kvs {
         assert_eq!((kv.lease, kv.value.len()), (7, 0));
@@ -329,7 +326,7 @@ fn limit_applies_after_sorting_when_sort_order_is_none() {
         sort_target: 4,
         ..range("a", "z")
     };
-    let unordered = store.view().read_range(&request).unwrap();
+    let unordered = store.view().range(&request).unwrap();
     assert_eq!(
         (keys(&unordered), unordered.more, unordered.count),
         (vec!["c".to_owned()], true, 3)
@@ -338,7 +335,7 @@ fn limit_applies_after_sorting_when_sort_order_is_none() {
         sort_order: 1,
         ..request
     };
-    assert_eq!(keys(&store.view().read_range(&ascending).unwrap()), ["c"]);
+    assert_eq!(keys(&store.view().range(&ascending).unwrap()), ["c"]);
 }
 
 #[test]
@@ -352,7 +349,7 @@ fn existing_views_see_a_replaced_store() {
     put(&mut other, "new", "2");
     store.replace(other);
     assert_eq!(view.revision(), Revision(3));
-    assert_eq!(keys(&view.read_range(&range("\0", "\0")).unwrap()), ["new"]);
+    assert_eq!(keys(&view.range(&range("\0", "\0")).unwrap()), ["new"]);
     assert_eq!(
         pin.history((0, 0), 10),
         None,
@@ -390,15 +387,12 @@ fn read_only_txn_reads_one_revision_and_rejects_negative_revisions() {
     let mut store = Store::new();
     put(&mut store, "k", "v");
     let txn = |revision| txn_request(vec![op::get_at("k", revision)], vec![]);
-    let response = store.view().read_transaction(&txn(0)).unwrap();
+    let response = store.view().read_txn(&txn(0)).unwrap();
     assert!(response.succeeded && response.responses.len() == 1);
     assert_eq!(response.header.unwrap().revision, 2);
+    assert_eq!(store.view().read_txn(&txn(3)), Err(RequestError::FutureRev));
     assert_eq!(
-        store.view().read_transaction(&txn(3)),
-        Err(RequestError::FutureRev)
-    );
-    assert_eq!(
-        store.view().read_transaction(&txn(-2)),
+        store.view().read_txn(&txn(-2)),
         Err(RequestError::Compacted)
     );
 }

@@ -220,7 +220,7 @@ impl World {
         let large = self.large.remove(&stream);
         let reply = large.and_then(|it| self.hub.read_inline(&it, &view));
         let pulled = reply.map(Pulled::Reply);
-        let pulled = pulled.or_else(|| self.hub.next_reply_within(stream, &view, budget));
+        let pulled = pulled.or_else(|| self.hub.next_within(stream, &view, budget));
         self.hub.check();
         self.hub.check_derived();
         let response = match pulled {
@@ -346,7 +346,7 @@ impl World {
         if self.partial.contains_key(&stream) || !self.hub.streams[&stream].fragments.is_empty() {
             return self.pull(stream);
         }
-        let Some(response) = self.hub.next_reply(stream, &view).map(|it| it.response) else {
+        let Some(response) = self.hub.next(stream, &view).map(|it| it.response) else {
             return true;
         };
         if is_cancel_response(&response) {
@@ -355,7 +355,7 @@ impl World {
         }
         let mut response = response;
         while response.fragment {
-            let part = self.hub.next_reply(stream, &view).unwrap().response;
+            let part = self.hub.next(stream, &view).unwrap().response;
             assert_eq!(part.watch_id, response.watch_id);
             response.events.extend(part.events);
             response.fragment = part.fragment;

@@ -68,7 +68,7 @@ impl Driver {
         self.readable.extend(self.world.hub.ready());
         for id in &self.readable - &self.stalled {
             for _ in 0..self.responses_per_turn {
-                let response = self.world.hub.next_reply(id, &view).map(|it| it.response);
+                let response = self.world.hub.next(id, &view).map(|it| it.response);
                 self.count_call();
                 let Some(response) = response else {
                     self.readable.remove(&id);
@@ -307,7 +307,7 @@ fn large_revision_of_one_watcher_is_left_to_the_driver() {
         let (view, batch_bytes) = (world.store.view(), usize::MAX);
         let admit = &mut |_: deliver::Offer<'_>| true;
         let budget = deliver::ReplyBudget { batch_bytes, admit };
-        let pulled = world.hub.next_reply_within(world.stream, &view, budget);
+        let pulled = world.hub.next_within(world.stream, &view, budget);
         let Some(deliver::Pulled::Large(large)) = pulled else {
             panic!("the hub has read {rows} rows by itself")
         };

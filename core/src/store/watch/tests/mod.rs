@@ -142,15 +142,12 @@ impl World {
     fn pull(&mut self) -> Option<pb::WatchResponse> {
         let view = self.store.view();
         loop {
-            let response = self
-                .hub
-                .next_reply(self.stream, &view)
-                .map(|it| it.response);
+            let response = self.hub.next(self.stream, &view).map(|it| it.response);
             self.hub.check();
             if response.is_some() {
                 return response;
             }
-            // `Hub::next_reply` returns `None` both when no response is left and when it has
+            // `Hub::next` returns `None` both when no response is left and when it has
             // reached its scan limit for one call. In the second case, `Hub::ready` still lists
             // this stream, and the loop retries. It also returns `None` while watchers wait for the
             // shared scan.

@@ -257,7 +257,7 @@ fn a_response_without_memory_is_read_again_later() {
         };
         let budget = deliver::ReplyBudget { batch_bytes, admit };
         let view = world.store.view();
-        let pulled = world.hub.next_reply_within(world.stream, &view, budget);
+        let pulled = world.hub.next_within(world.stream, &view, budget);
         assert!(pulled.is_none());
         world.hub.check();
     }

@@ -173,7 +173,7 @@ impl Entry {
 
     fn is_snapshot(&self) -> bool {
         let object = self.object.as_ref();
-        object.is_some_and(|it| matches!(it.kind, Kind::Image { .. }))
+        object.is_some_and(|it| matches!(it.kind, Kind::Snapshot { .. }))
     }
 
     /// Returns the timeline and the last Raft index of a snapshot or segment.

@@ -69,7 +69,7 @@ impl Encryptor {
     /// Starts encrypting `bytes` of plaintext for the unlabeled `path`.
     pub(super) fn new(key: &Key, path: &str, bytes: u64) -> Self {
         let is_snapshot =
-            Object::parse(path, bytes).is_some_and(|it| matches!(it.kind, Kind::Image { .. }));
+            Object::parse(path, bytes).is_some_and(|it| matches!(it.kind, Kind::Snapshot { .. }));
         let path = key.labeled(path);
         let recipient = ObjectKey { key, path: &path };
         let encryptor = age::Encryptor::with_recipients(std::iter::once(&recipient as _));

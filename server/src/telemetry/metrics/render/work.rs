@@ -134,13 +134,13 @@ impl Metrics {
             .gauge(&self.work.defragmenting);
         out.metric("etcd_disk_backend_snapshot_duration_seconds")
             .help("Time to create a snapshot and stream it to the client, in seconds.")
-            .histogram(&self.work.image_sent.snapshot());
+            .histogram(&self.work.snapshot_sent.snapshot());
         out.metric("etcd_snap_db_save_total_duration_seconds")
             .help("Time to save a snapshot received from the leader, in seconds.")
-            .histogram(&self.work.image_saved.snapshot());
+            .histogram(&self.work.snapshot_saved.snapshot());
         out.metric("etcd_snap_db_fsync_duration_seconds")
             .help("Time to fsync a snapshot received from the leader, in seconds.")
-            .histogram(&self.work.image_synced.snapshot());
+            .histogram(&self.work.snapshot_synced.snapshot());
         out.metric("etcd_server_snapshot_apply_in_progress_total")
             .help("1 while a snapshot from the leader is being loaded, 0 otherwise.")
             .gauge(&self.work.installing);
@@ -199,7 +199,7 @@ impl Metrics {
                 "Time of the last full snapshot that this member backed up, as a Unix timestamp in \
              seconds.",
             )
-            .gauge(&backups.image_taken);
+            .gauge(&backups.snapshot_taken);
         out.metric("quorate_backup_written_bytes_total")
             .help("Bytes written to the backup target.")
             .counter(&backups.bytes);

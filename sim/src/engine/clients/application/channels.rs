@@ -152,7 +152,7 @@ impl World {
         let process = self.cx.machines.process_mut(member);
         if let Some(response) = process
             .hub
-            .next_reply(stream, &process.node.view())
+            .next(stream, &process.node.view())
             .map(|it| it.response)
         {
             self.cx
@@ -205,12 +205,9 @@ impl World {
         let view = self.cx.machines.process(member).node.view();
         let message = reply.clone().and_then(|response| match call {
             Call::Read(range) | Call::SerializableRead(range) => {
-                view.read_range(range).map(Message::Range)
+                view.range(range).map(Message::Range)
             }
-            Call::ReadTxn(txn) => view
-                .read_transaction(txn)
-                .map(Response::Txn)
-                .map(Message::Response),
+            Call::ReadTxn(txn) => view.read_txn(txn).map(Response::Txn).map(Message::Response),
             _ => Ok(Message::Response(response)),
         });
         self.transmit(ApplicationEvent::Deliver(

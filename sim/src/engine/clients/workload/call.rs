@@ -169,7 +169,7 @@ impl Call {
             Self::Leases => matches!(response, Response::LeaseLeases(_)),
             Self::Permit(..) => matches!(response, Response::Permitted),
             Self::Checkpoint => matches!(response, Response::Checkpointed(_)),
-            Self::Backup => matches!(response, Response::Image(_)),
+            Self::Backup => matches!(response, Response::Snapshot(_)),
             Self::Transfer => matches!(response, Response::LeaderTransferred(_)),
             Self::ChangeMembers(_) => matches!(response, Response::Members(_)),
         }

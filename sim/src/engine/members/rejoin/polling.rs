@@ -150,7 +150,7 @@ impl Rejoins {
         // The input skips the inbox, so that the checks below see only its effects.
         let now = cx.read_clock(to);
         let node = &mut cx.machines.process_mut(to).node;
-        node.handle_input(
+        node.handle(
             now,
             Input::RejoinRequest {
                 ticket,

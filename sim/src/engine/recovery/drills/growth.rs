@@ -43,7 +43,7 @@ impl Drill<'_> {
         let mut members = [leader, learner];
         step(GROWTH, catch_up(&mut members)).hinted(REPLICATION)?;
 
-        let data = |it: &Solo| it.node().view().read_range(&state::everything());
+        let data = |it: &Solo| it.node().view().range(&state::everything());
         let is_same = data(&members[0]) == data(&members[1]);
         self.expect(
             is_same,

@@ -348,7 +348,7 @@ impl<'a> Drill<'a> {
             revision,
             ..pb::RangeRequest::default()
         };
-        let found = step("reading", view.read_range(&everything)).hinted(READ_PATH)?;
+        let found = step("reading", view.range(&everything)).hinted(READ_PATH)?;
         let is_same = found
             .kvs
             .iter()

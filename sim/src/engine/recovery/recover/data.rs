@@ -55,7 +55,7 @@ impl Recovery<'_> {
             .read_file(DATABASE)
             .and_then(|it| checkpoint::load(it).ok());
         let installed = loaded.map_or(0, |it| it.contents.consistent_index.0);
-        let Ok(Opened::Ready(found)) = replica::open_directory(disk, log) else {
+        let Ok(Opened::Ready(found)) = replica::open(disk, log) else {
             unreachable!("recovery has opened the directory");
         };
         let (log, summary, ledger) = (&found.log, survivor.summary(), &self.checks.ledger);

@@ -138,7 +138,7 @@ impl Member {
             let view = store.view();
             (
                 view.history((0, 0), usize::MAX).unwrap(),
-                view.compute_hash_kv(Revision(0)),
+                view.hash_kv(Revision(0)),
             )
         };
         assert!(all(&self.store) == all(&self.oracle));

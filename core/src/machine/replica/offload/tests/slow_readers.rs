@@ -21,7 +21,7 @@ impl Reader {
             keys_only,
             ..Default::default()
         };
-        let list = |store: &Store| store.view().list_range(&all).unwrap();
+        let list = |store: &Store| store.view().list(&all).unwrap();
         let mut expected = Vec::new();
         list(&member.oracle)
             .encode_into(&mut expected, usize::MAX)

@@ -48,7 +48,7 @@ pub(super) fn wal_options() -> wal::Options {
 impl Follower {
     pub(super) fn new(rows_per_flush: NonZeroUsize) -> Self {
         let disk = TestDisk::default();
-        let Ok(Opened::Empty(empty)) = replica::open_directory(disk.clone(), wal_options()) else {
+        let Ok(Opened::Empty(empty)) = replica::open(disk.clone(), wal_options()) else {
             panic!("the disk is empty")
         };
         let metadata = wal::Metadata {
@@ -76,7 +76,7 @@ impl Follower {
     }
 
     pub(super) fn handle(&mut self, input: Input) {
-        self.node.handle_input(Time(0), input);
+        self.node.handle(Time(0), input);
     }
 
     /// Receives and commits the script's entries up to index `last`.
@@ -130,14 +130,14 @@ impl Follower {
         self.handle(Input::SnapshotReceived {
             from,
             message,
-            image,
+            snapshot: image,
         });
     }
 
     /// Flushes the node once, and performs its WAL writes.
     pub(super) fn flush(&mut self) -> Flushed {
         let (mut outputs, mut work, mut flushed) = (Vec::new(), Vec::new(), Flushed::default());
-        self.node.flush_outputs(&mut outputs);
+        self.node.flush(&mut outputs);
         for output in outputs {
             match output {
                 Output::Write(write) => work.push(Work::Append(write)),

@@ -112,7 +112,7 @@ impl Reader {
     fn range(&mut self) {
         let request = self.request();
         let expected = |it: State| self.model().range(&request, it.revision, it.compacted);
-        let read = || self.view.read_range(&request);
+        let read = || self.view.range(&request);
         self.oracle.check(&|| describe(&request), read, expected);
     }
 
@@ -120,7 +120,7 @@ impl Reader {
     fn paginate(&mut self) {
         let (request, keys) = (self.request(), 1 + self.random.below(8) as i64);
         let mut cursor = RangeCursor::with_first_chunk(request.clone(), 1 << 10, keys);
-        let (mut chunk, window) = self.oracle.observe(|| cursor.read_chunk(&self.view));
+        let (mut chunk, window) = self.oracle.observe(|| cursor.next_chunk(&self.view));
         let mut kvs = Vec::new();
         let got = loop {
             let (header, mut response) = match chunk {
@@ -138,7 +138,7 @@ impl Reader {
                     ..response
                 });
             }
-            chunk = cursor.read_chunk(&self.view);
+            chunk = cursor.next_chunk(&self.view);
         };
         self.check_stream(&request, &got, window);
     }
@@ -180,13 +180,13 @@ impl Reader {
         let expected = |it: State| self.model().read_txn(&request, it.revision, it.compacted);
         let name = || "a read-only transaction".to_owned();
         self.oracle
-            .check(&name, || self.view.read_transaction(&request), expected);
+            .check(&name, || self.view.read_txn(&request), expected);
     }
 
     /// Sends a range response to a slow client, while the offloader relocates its unsent values.
     fn stream(&mut self) {
         let request = self.request();
-        let (listed, window) = self.oracle.observe(|| self.view.list_range(&request));
+        let (listed, window) = self.oracle.observe(|| self.view.list(&request));
         let got = match listed {
             Err(error) => Err(error),
             Ok(listing) => {
@@ -265,7 +265,7 @@ impl Reader {
         let requested = self.revision();
         let (got, window) = self
             .oracle
-            .observe(|| self.view.compute_hash_kv(Revision(requested)));
+            .observe(|| self.view.hash_kv(Revision(requested)));
         let name = || format!("HashKV at revision {requested}");
         if let Ok(hash) = got {
             // As in etcd, the hash of a store without keys depends on the timing of compactions.
