@@ -3,7 +3,7 @@
 use quorate_core::internal::interface::StopReason;
 use tokio::time::{Instant, sleep};
 
-use crate::config::MemberConfig;
+use crate::config::Config;
 pub use crate::config::tuning::Tuning;
 use crate::host;
 pub use crate::host::backup::BackupTarget;
@@ -17,7 +17,7 @@ use crate::telemetry::log::lines;
 pub const SHUTDOWN_TIMED_OUT: &str = "shutdown timed out";
 
 /// Runs a member on a simulated machine until it receives a signal or stops itself.
-pub async fn run_member<D>(config: MemberConfig, disk: D) -> Result<(), StartError>
+pub async fn run_member<D>(config: Config, disk: D) -> Result<(), StartError>
 where
     D: quorate_core::disk::Disk + Clone + 'static,
 {

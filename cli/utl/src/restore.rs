@@ -12,9 +12,8 @@ use quorate_core::offline::{Backup, OfflineError, Replay, RestoreObserver, Resto
 use quorate_core::types::{MemberId, Revision};
 use quorate_core::wal::Metadata;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
-use quorate_server::config::{ConfigError, Url};
+use quorate_server::config::{self, ConfigError, Url};
 use quorate_server::disk::{Mapped, MmapDisk};
-use quorate_server::internal::load_config;
 
 use crate::bump::{
     self, BUMP_REVISION, BUMP_REVISION_TO, MARK_COMPACTED, bumped_revision, check_bump,
@@ -254,7 +253,7 @@ pub(crate) fn derive_ids_from_state(plan: &mut RestorePlan, fingerprint: u64) {
 pub(crate) fn initial_members(
     arguments: &Arguments,
 ) -> Result<(Vec<MemberRecord>, Metadata), String> {
-    let mut config = load_config(&[], &[]).expect("the default server configuration is valid");
+    let mut config = config::load(&[], &[]).expect("the default server configuration is valid");
     config.name = arguments.text("name").into();
     config.initial_advertise_peer_urls =
         Url::parse_list(arguments.text("initial-advertise-peer-urls"))?;

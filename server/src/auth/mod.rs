@@ -21,7 +21,7 @@ pub(crate) use self::keys::KeyId;
 pub use self::options::{AuthOptionsError, TokenKind};
 pub(crate) use self::password::{PasswordHasher, stored_hash};
 use self::tokens::SimpleTokens;
-use crate::config::MemberConfig;
+use crate::config::Config;
 use crate::host::clock::Clock;
 
 /// The number of random letters in a simple token, as in etcd.
@@ -57,7 +57,7 @@ pub(crate) enum TokenLookup {
 impl Authenticator {
     /// Creates an authenticator with the token type, token TTL and bcrypt cost in `config`.
     pub(crate) fn new(
-        config: &MemberConfig,
+        config: &Config,
         rules: AuthView,
         clock: Clock,
     ) -> Result<Self, AuthOptionsError> {

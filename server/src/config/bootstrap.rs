@@ -9,7 +9,7 @@ use quorate_core::member::{cluster_id, member_id};
 use quorate_core::wal::Metadata;
 
 use super::url::{has_duplicate_url, parse_cluster, sort, texts};
-use super::{ConfigError, MemberConfig, Notice, Scheme, Url};
+use super::{Config, ConfigError, Notice, Scheme, Url};
 
 /// The default values of `--initial-advertise-peer-urls`, `--advertise-client-urls` and
 /// `--initial-cluster`. If one of these flags still has its default value, `advertise_default_host`
@@ -30,7 +30,7 @@ pub fn default_host() -> Option<String> {
         })
 }
 
-impl MemberConfig {
+impl Config {
     /// Returns the source address for outgoing peer connections: the first IP address in the
     /// advertised peer URLs that is neither loopback nor unspecified. Returns `None` unless the
     /// feature gate `SetMemberLocalAddr` is enabled.
@@ -101,7 +101,7 @@ impl MemberConfig {
     }
 
     /// Returns the initial members and this member's IDs, after validating the flags with
-    /// [`MemberConfig::check_bootstrap`]. May block on DNS lookups.
+    /// [`Config::check_bootstrap`]. May block on DNS lookups.
     ///
     /// # Errors
     /// Returns etcd's error message if the validation fails.

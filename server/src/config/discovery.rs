@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_net::tls::TlsInfo;
 
-use super::MemberConfig;
+use super::Config;
 use super::member::positive;
 use super::settings::Settings;
 
@@ -91,7 +91,7 @@ impl SrvDiscovery {
     }
 }
 
-impl MemberConfig {
+impl Config {
     /// Sets `initial_cluster` to a placeholder, which the result of discovery later replaces. For
     /// v3 discovery, the placeholder lists only this member, and the discovery token becomes the
     /// initial cluster token. For SRV discovery, the placeholder is an empty string.

@@ -1,5 +1,5 @@
 //! Flag values that are kept only for the startup log line. These flags either have no effect in
-//! Quorate or are stored elsewhere in `MemberConfig` in parsed form.
+//! Quorate or are stored elsewhere in `Config` in parsed form.
 
 use std::collections::BTreeMap;
 

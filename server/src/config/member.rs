@@ -1,4 +1,4 @@
-//! [`MemberConfig`], the validated and typed configuration of a member.
+//! [`Config`], the validated and typed configuration of a member.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -24,7 +24,7 @@ use super::{
 
 /// The validated configuration of one member. Add new settings here.
 #[derive(Clone, Debug)]
-pub struct MemberConfig {
+pub struct Config {
     /// The member's name (`--name`).
     pub name: String,
     /// The data directory (`--data-dir`). Defaults to `NAME.etcd`.
@@ -185,7 +185,7 @@ const WATCH_PROGRESS_DEFAULT: Duration = Duration::from_secs(600);
 /// Shorter watch progress intervals are raised to this value.
 const WATCH_PROGRESS_MIN: Duration = Duration::from_millis(100);
 
-impl MemberConfig {
+impl Config {
     /// Validates `settings` and builds the configuration. `default_host` looks up this machine's IP
     /// address, and is called only if the advertised URLs need it.
     pub(super) fn new(

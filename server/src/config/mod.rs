@@ -2,7 +2,7 @@
 //! configuration file.
 //!
 //! `load` reads the values according to the table of flags in `flags.rs`, validates them, and
-//! returns a `MemberConfig` with which to start a member, a help or version text to print, or an
+//! returns a `Config` with which to start a member, a help or version text to print, or an
 //! error.
 //!
 //! This module never opens a listener or the data directory. It does query the OS for the limit on
@@ -51,7 +51,7 @@ pub(crate) use self::extensions::secrets;
 pub use self::flags::Support;
 pub use self::gates::{FeatureGates, GATES, Gate, Stage};
 pub use self::help::version_text;
-pub use self::member::MemberConfig;
+pub use self::member::Config;
 pub(crate) use self::member::go_duration;
 pub use self::notice::{Notice, NoticeLevel};
 pub use self::security::Security;

@@ -5,9 +5,7 @@ use super::checks::{self, Origin};
 use super::command_line::{self, CommandLine};
 use super::environment::{self, EnvironmentError, PREFIXES};
 use super::settings::Settings;
-use super::{
-    ConfigError, MemberConfig, Notice, default_host, file, help, unenforced, version_text,
-};
+use super::{Config, ConfigError, Notice, default_host, file, help, unenforced, version_text};
 
 /// The details of a configuration that failed validation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,10 +32,7 @@ pub enum NotRunnable {
 }
 
 /// Parses and validates `arguments` (without the binary's name) and `environment`.
-pub fn load(
-    arguments: &[String],
-    environment: &[(String, String)],
-) -> Result<MemberConfig, NotRunnable> {
+pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Config, NotRunnable> {
     let command_line = match command_line::parse(arguments) {
         Ok(command_line) => command_line,
         Err(message) => {
@@ -88,7 +83,7 @@ fn build_config(
     mut settings: Settings,
     environment: &[(String, String)],
     notices: &mut Vec<Notice>,
-) -> Result<MemberConfig, ConfigRejection> {
+) -> Result<Config, ConfigRejection> {
     if settings.is_set("initial-root-password") {
         return Err(reject(String::from(
             "--initial-root-password would be visible in the process list and at /debug/vars; \
@@ -103,7 +98,7 @@ fn build_config(
         // etcd's variables are read only to report them, so an invalid one is not an error.
         let _ = environment::apply(&mut settings, environment, &mut Vec::new());
         notices.extend(unenforced::replaced_by_file(&settings, &from_file));
-        return MemberConfig::new(&from_file, Origin::File, default_host).map_err(reject);
+        return Config::new(&from_file, Origin::File, default_host).map_err(reject);
     }
     let environment = without_version(environment, notices);
     environment::apply(&mut settings, &environment, notices).map_err(|error| match error {
@@ -116,7 +111,7 @@ fn build_config(
         },
     })?;
     settings.apply_legacy(notices);
-    MemberConfig::new(&settings, Origin::CommandLine, default_host).map_err(reject)
+    Config::new(&settings, Origin::CommandLine, default_host).map_err(reject)
 }
 
 /// Returns the configuration file path from `--config-file` or its environment variable.

@@ -2,7 +2,7 @@
 
 use super::command_line::{self, CommandLine};
 use super::settings::Settings;
-use super::{ConfigRejection, MemberConfig, NotRunnable, load};
+use super::{Config, ConfigRejection, NotRunnable, load};
 
 /// Splits a command line at whitespace.
 pub(crate) fn arguments(line: &str) -> Vec<String> {
@@ -22,15 +22,12 @@ pub(super) fn flags(line: &str) -> Settings {
     }
 }
 
-pub(super) fn outcome(
-    line: &str,
-    environment: &[(&str, &str)],
-) -> Result<MemberConfig, NotRunnable> {
+pub(super) fn outcome(line: &str, environment: &[(&str, &str)]) -> Result<Config, NotRunnable> {
     load(&arguments(line), &variables(environment))
 }
 
 /// Returns the configuration for a command line that must be valid.
-pub(crate) fn config(line: &str) -> MemberConfig {
+pub(crate) fn config(line: &str) -> Config {
     outcome(line, &[]).expect(line)
 }
 

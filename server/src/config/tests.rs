@@ -1,4 +1,4 @@
-//! Tests of flag parsing and validation, from the arguments to the `MemberConfig` or error.
+//! Tests of flag parsing and validation, from the arguments to the `Config` or error.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use super::checks::Origin;
 use super::testing::{config, flags, outcome, rejection};
 use super::*;
 
-fn warnings(config: &MemberConfig) -> Vec<&str> {
+fn warnings(config: &Config) -> Vec<&str> {
     let warnings = config
         .notices
         .iter()
@@ -392,14 +392,14 @@ fn wildcard_listener_advertises_the_host_address() {
                 --advertise-client-urls=http://localhost:2379";
     let settings = flags(line);
     let host = || Some("10.1.2.3".to_owned());
-    let config = MemberConfig::new(&settings, Origin::CommandLine, host).unwrap();
+    let config = Config::new(&settings, Origin::CommandLine, host).unwrap();
     assert_eq!(
         texts(&config.initial_advertise_peer_urls),
         ["http://10.1.2.3:9"]
     );
     assert_eq!(texts(&config.advertise_client_urls), ["http://10.1.2.3:8"]);
     assert_eq!(config.initial_cluster, "a=http://10.1.2.3:9");
-    let config = MemberConfig::new(&settings, Origin::CommandLine, || None).unwrap();
+    let config = Config::new(&settings, Origin::CommandLine, || None).unwrap();
     assert_eq!(
         texts(&config.initial_advertise_peer_urls),
         ["http://localhost:2380"]

@@ -23,7 +23,7 @@ use quorate_proto::internal::errors;
 use tokio::time::timeout;
 use tracing::{error, info, warn};
 
-use crate::config::MemberConfig;
+use crate::config::Config;
 use crate::state::ServerState;
 
 /// The slowest rate at which a peer is expected to hash values that it reads from disk.
@@ -171,7 +171,7 @@ fn classify_error(error: CallError) -> PeerHashError {
 /// # Errors
 /// Fails if the hashes differ, or if the local data cannot be hashed.
 pub(crate) async fn initial_check(
-    config: &MemberConfig,
+    config: &Config,
     transport: &TransportConfig,
     metadata: Metadata,
     recovered: &Recovered,

@@ -5,7 +5,7 @@ use std::fmt::{self, Display};
 use std::path::PathBuf;
 
 use super::{Error, ErrorKind, Member};
-use crate::config::{self, MemberConfig, NotRunnable};
+use crate::config::{self, Config, NotRunnable};
 use crate::lifecycle::start_error::StartError;
 
 /// The URL that a member without a listener advertises. The member list requires a URL, and port 0
@@ -101,7 +101,7 @@ impl Builder {
     }
 
     /// Returns the configuration, and the equivalent command line.
-    fn validate(mut self) -> Result<(MemberConfig, Vec<String>), String> {
+    fn validate(mut self) -> Result<(Config, Vec<String>), String> {
         if self.flags.contains_key("config-file") {
             return Err("config-file would replace all other settings; use flags instead".into());
         }

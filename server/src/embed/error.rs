@@ -5,7 +5,7 @@ use quorate_core::internal::interface::StopReason;
 use quorate_core::replica::OpenError;
 use quorate_core::wal::WalError;
 
-use crate::config::MemberConfig;
+use crate::config::Config;
 use crate::host::Failure;
 use crate::lifecycle::bootstrap::BootstrapError;
 use crate::lifecycle::start_error::StartError;
@@ -80,7 +80,7 @@ impl Error {
         Self::new(kind, failure)
     }
 
-    pub(super) fn from_start(error: &StartError, config: &MemberConfig) -> Self {
+    pub(super) fn from_start(error: &StartError, config: &Config) -> Self {
         let mut message = error.to_string();
         if let StartError::Bootstrap(error) = error
             && let BootstrapError::Open(failure) = &**error

@@ -52,7 +52,7 @@ use tracing::error_span;
 pub use self::builder::Builder;
 pub use self::error::{Error, ErrorKind};
 use self::supervisor::Supervisor;
-use crate::config::MemberConfig;
+use crate::config::Config;
 use crate::lifecycle::Stage;
 
 /// The usual stack size of a process's first thread. Recovery decodes nested transactions.
@@ -75,7 +75,7 @@ impl Member {
         Builder::new(data_dir.into())
     }
 
-    pub(crate) fn spawn(config: MemberConfig, arguments: Vec<String>) -> io::Result<Self> {
+    pub(crate) fn spawn(config: Config, arguments: Vec<String>) -> io::Result<Self> {
         let (name, supervisor) = (config.name.clone(), Arc::new(Supervisor::default()));
         // At this level, the span is enabled whenever any event is.
         let span = error_span!(parent: None, "member", name);

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use super::{Error, ErrorKind};
-use crate::config::MemberConfig;
+use crate::config::Config;
 use crate::host::ThreadGroup;
 use crate::io::{IoThreadSender, Traffic, assign};
 use crate::lifecycle::disk::open_disk;
@@ -35,7 +35,7 @@ pub(super) struct Supervisor {
 
 impl Supervisor {
     /// Runs the member on the calling thread until it stops for good.
-    pub(super) fn run(&self, config: &MemberConfig, arguments: &[String]) {
+    pub(super) fn run(&self, config: &Config, arguments: &[String]) {
         self.threads.enter();
         let result = self.threads.catch(|| self.restart_loop(config, arguments));
         let result = match self.threads.failure() {
@@ -90,11 +90,7 @@ impl Supervisor {
         }
     }
 
-    fn restart_loop(
-        &self,
-        config: &MemberConfig,
-        arguments: &[String],
-    ) -> Result<Exit, StartError> {
+    fn restart_loop(&self, config: &Config, arguments: &[String]) -> Result<Exit, StartError> {
         loop {
             let started = Instant::now();
             lines::running(arguments);

@@ -39,7 +39,7 @@ use tracing::warn;
 use self::gateway::{Gateway, Services};
 use crate::admission::accounting::charge_to_current_client;
 use crate::config::secrets::public_arguments;
-use crate::config::{ETCD_VERSION, MemberConfig};
+use crate::config::{Config, ETCD_VERSION};
 use crate::telemetry::history::History;
 use crate::telemetry::metrics::{CONTENT_TYPE, Gauges, Metrics};
 
@@ -108,11 +108,7 @@ const WILDCARD: &str = "*";
 
 impl HttpEndpoints {
     /// Creates the endpoints. `arguments` is the command line that the debug endpoints report.
-    pub(crate) fn new(
-        config: &MemberConfig,
-        metrics: Arc<Metrics>,
-        arguments: Vec<String>,
-    ) -> Self {
+    pub(crate) fn new(config: &Config, metrics: Arc<Metrics>, arguments: Vec<String>) -> Self {
         let (cors, host_whitelist) = (config.cors.clone(), config.host_whitelist.clone());
         Self {
             shared: Arc::new(Shared {

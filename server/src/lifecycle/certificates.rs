@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use quorate_net::tls::{TlsError, TlsInfo, self_signed};
 use tracing::{info, warn};
 
-use crate::config::{MemberConfig, Security, Url};
+use crate::config::{Config, Security, Url};
 use crate::vitals::TlsFiles;
 
 /// Returns the certificates and CA bundles in use, each with its `side` label in the metrics.
-pub(crate) fn files(config: &MemberConfig) -> Vec<(&'static str, PathBuf)> {
+pub(crate) fn files(config: &Config) -> Vec<(&'static str, PathBuf)> {
     let mut files = Vec::new();
     for ([side, ca_side], security) in sides(config) {
         let info = &security.info;
@@ -30,14 +30,14 @@ pub(crate) fn files(config: &MemberConfig) -> Vec<(&'static str, PathBuf)> {
 }
 
 /// Returns the TLS files that an operator can replace while the member runs.
-pub(crate) fn replaceable(config: &MemberConfig) -> Vec<TlsFiles> {
+pub(crate) fn replaceable(config: &Config) -> Vec<TlsFiles> {
     let configured = sides(config).filter(|(_, security)| !security.info.is_empty());
     let files = configured.map(|([side, _], security)| TlsFiles::new(side, security.info.clone()));
     files.collect()
 }
 
 /// Returns the labels and the settings of each side that listens with TLS.
-fn sides(config: &MemberConfig) -> impl Iterator<Item = ([&'static str; 2], &Security)> {
+fn sides(config: &Config) -> impl Iterator<Item = ([&'static str; 2], &Security)> {
     let has_tls = |urls: &Vec<Url>| urls.iter().any(|url| url.scheme.is_tls());
     let client_urls = [
         &config.listen_client_urls,

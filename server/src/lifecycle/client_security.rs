@@ -6,7 +6,7 @@ use quorate_net::tls::{ServerTls, TlsError, TlsInfo};
 use tracing::warn;
 
 use super::certificates;
-use crate::config::{MemberConfig, Url};
+use crate::config::{Config, Url};
 use crate::io::Traffic;
 use crate::io::handshakes::ListenerTls;
 
@@ -37,7 +37,7 @@ impl ClientTls {
 }
 
 /// Loads the certificate files. Returns `None` if no client or metrics URL uses TLS.
-pub(crate) fn open(config: &MemberConfig) -> Result<Option<ClientTls>, TlsError> {
+pub(crate) fn open(config: &Config) -> Result<Option<ClientTls>, TlsError> {
     let clients = config.listen_client_urls.iter();
     let clients = clients.chain(&config.listen_client_http_urls);
     let (security, directory) = (&config.client_security, &config.data_dir);

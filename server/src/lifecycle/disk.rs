@@ -8,12 +8,12 @@ use quorate_core::{checkpoint, replica, wal};
 use tracing::warn;
 
 use super::start_error::StartError;
-use crate::config::MemberConfig;
+use crate::config::Config;
 use crate::disk::MmapDisk;
 use crate::vitals::Activity;
 
 /// Opens the data directory. Every disk operation is recorded in `activity`.
-pub(crate) fn open_disk(config: &MemberConfig, activity: Activity) -> Result<MmapDisk, StartError> {
+pub(crate) fn open_disk(config: &Config, activity: Activity) -> Result<MmapDisk, StartError> {
     let to_start_error = |error: DiskError| StartError::DataDirectory {
         path: config.data_dir.clone(),
         error: match error.kind {
@@ -126,7 +126,7 @@ fn is_freshly_restored(default: &Path, dedicated: &wal::Options) -> bool {
 }
 
 /// Returns the WAL options. The WAL is in the data directory unless `--wal-dir` is set.
-pub(super) fn wal_options(config: &MemberConfig) -> Result<wal::Options, StartError> {
+pub(super) fn wal_options(config: &Config) -> Result<wal::Options, StartError> {
     let Some(directory) = &config.dedicated_wal_dir else {
         return Ok(wal::Options {
             segment_bytes: config.tuning.segment_bytes,

@@ -9,7 +9,7 @@ use quorate_net::rt::{Bound, ConnectionLimit, ListenOptions};
 
 use super::descriptors::Budget;
 use super::start_error::StartError;
-use crate::config::{MemberConfig, Url};
+use crate::config::{Config, Url};
 use crate::io::Traffic;
 
 /// All listening sockets of a member.
@@ -50,7 +50,7 @@ pub(super) struct ClientListener {
 }
 
 impl Listeners {
-    pub(super) async fn bind(config: &MemberConfig) -> Result<Self, StartError> {
+    pub(super) async fn bind(config: &Config) -> Result<Self, StartError> {
         let grpc = if config.listen_client_http_urls.is_empty() {
             Traffic::GrpcAndHttp
         } else {
@@ -97,7 +97,7 @@ impl Listeners {
 
     /// Puts the assigned port into each advertised client URL that is also a listen URL with port
     /// 0. Peer URLs stay as configured, because the cluster keeps them across restarts.
-    pub(super) fn advertise<'a>(&self, config: &'a MemberConfig) -> Cow<'a, MemberConfig> {
+    pub(super) fn advertise<'a>(&self, config: &'a Config) -> Cow<'a, Config> {
         let mut updated = Cow::Borrowed(config);
         let urls = config.listen_client_urls.iter().zip(&self.urls.clients);
         for (configured, bound) in urls.filter(|(configured, bound)| configured != bound) {
@@ -129,7 +129,7 @@ fn bound_url(url: &Url, bound: &Bound) -> io::Result<Url> {
 /// the same address and the same protocols (`traffic`), that listener is reused, so one port can
 /// serve both plaintext and TLS.
 async fn add_client(
-    config: &MemberConfig,
+    config: &Config,
     clients: &mut Vec<ClientListener>,
     url: &Url,
     traffic: Traffic,
@@ -151,7 +151,7 @@ async fn add_client(
     Ok(())
 }
 
-async fn bind(config: &MemberConfig, url: &Url) -> Result<Bound, StartError> {
+async fn bind(config: &Config, url: &Url) -> Result<Bound, StartError> {
     let address = url.address();
     let bound = if url.scheme.is_unix() {
         Bound::unix(address.as_ref())
@@ -169,7 +169,7 @@ async fn bind(config: &MemberConfig, url: &Url) -> Result<Bound, StartError> {
 
 /// Returns whether any listen URL binds `port` on a specific IPv6 address. A listener on `0.0.0.0`
 /// must then be IPv4-only, because a dual-stack socket would conflict with that URL.
-fn has_ipv6_listener(config: &MemberConfig, port: u16) -> bool {
+fn has_ipv6_listener(config: &Config, port: u16) -> bool {
     let urls = config.listen_urls();
     let mut addresses = urls.filter(|url| url.port == port).filter_map(Url::ip);
     port != 0 && addresses.any(|ip| ip.is_ipv6() && !ip.is_unspecified())

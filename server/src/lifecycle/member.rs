@@ -39,7 +39,7 @@ use crate::auth::Authenticator;
 use crate::background::backup::Backup;
 use crate::background::compactor;
 use crate::config::tuning::planned_segment_bytes;
-use crate::config::{MemberConfig, texts};
+use crate::config::{Config, texts};
 use crate::driver::consensus::{Consensus, OutputSinks};
 use crate::driver::eviction::EvictionWorker;
 use crate::driver::incremental_sync::{CancelFlag, IncrementalSyncDisk};
@@ -68,7 +68,7 @@ const PURGE_DELAY_MS: usize = 600_000;
 
 /// The configuration, command line and health monitoring state that a member starts with.
 pub(crate) struct LaunchContext<'a> {
-    pub(crate) config: &'a MemberConfig,
+    pub(crate) config: &'a Config,
     pub(crate) arguments: &'a [String],
     pub(crate) vitals: Arc<Vitals>,
 }
@@ -498,7 +498,7 @@ fn server_state(
 }
 
 fn create_peers(
-    config: &MemberConfig,
+    config: &Config,
     metadata: Metadata,
     event_loop: LoopParts,
     peers: PeerNetwork,
@@ -528,7 +528,7 @@ fn create_peers(
     })?)
 }
 
-fn purge_delay(config: &MemberConfig) -> PurgeDelay {
+fn purge_delay(config: &Config) -> PurgeDelay {
     // As in etcd, the active segment counts, and 0 means no limit. The flag counts segments of
     // etcd's size.
     let segments = config.max_wals.checked_sub(1).unwrap_or(u64::MAX);
@@ -538,7 +538,7 @@ fn purge_delay(config: &MemberConfig) -> PurgeDelay {
     }
 }
 
-fn limits(config: &MemberConfig) -> Limits {
+fn limits(config: &Config) -> Limits {
     Limits {
         request_bytes_max: config.max_request_bytes,
         txn_operations_max: config.max_txn_ops,
@@ -556,7 +556,7 @@ fn limits(config: &MemberConfig) -> Limits {
 }
 
 pub(crate) fn node_config(
-    config: &MemberConfig,
+    config: &Config,
     metadata: Metadata,
     request_ids: RequestIds,
     owns_space_alarm: bool,

@@ -45,7 +45,7 @@ use self::member::{LaunchContext, Member, PeerNetwork};
 use self::recovery::recover;
 use self::start_error::StartError;
 use crate::background::memory;
-use crate::config::MemberConfig;
+use crate::config::Config;
 use crate::host::{self, SharedDisk};
 use crate::state::ServerState;
 use crate::telemetry::log::lines;
@@ -64,10 +64,10 @@ pub(crate) enum Exit {
 /// Runs a member until `control` requests a stop or the member stops itself. `open_disk` is called
 /// once the listeners are bound, and is all that differs for a simulated member.
 pub(crate) async fn run<D: SharedDisk>(
-    config: &MemberConfig,
+    config: &Config,
     control: &Control,
     arguments: &[String],
-    open_disk: impl FnOnce(&MemberConfig, Activity) -> Result<D, StartError>,
+    open_disk: impl FnOnce(&Config, Activity) -> Result<D, StartError>,
 ) -> Result<Exit, StartError> {
     if config.memory_mlock {
         memory::lock().map_err(StartError::Memory)?;
@@ -92,7 +92,7 @@ pub(crate) async fn run<D: SharedDisk>(
 /// Decides whether a member that stopped with `result` restarts to repair its data or rejoin. If
 /// so, logs the damage and returns the time to wait.
 pub(crate) fn restart_delay(
-    config: &MemberConfig,
+    config: &Config,
     result: &Result<Exit, StartError>,
     uptime: Duration,
 ) -> Option<Duration> {
@@ -155,7 +155,7 @@ async fn run_on<D: SharedDisk>(
 /// Stops the member's threads. If the stop was requested, first flushes the backup, transfers
 /// leadership and writes a checkpoint.
 async fn shut_down(
-    config: &MemberConfig,
+    config: &Config,
     mut member: Member,
     disk: &mut impl SharedDisk,
     exit: &Exit,
@@ -180,7 +180,7 @@ async fn shut_down(
 
 /// If the member was removed, asks the peers whether a rejoin replaced it, rather than an operator.
 async fn explain_removal(
-    config: &MemberConfig,
+    config: &Config,
     transport: &TransportConfig,
     state: &ServerState,
     exit: Exit,
@@ -211,7 +211,7 @@ async fn explain_removal(
 /// Records on disk that the member has lost state, if its next start must not use the data. The
 /// node may have found that after the shutdown had begun for another reason, so `late` counts too.
 fn record_lost_state(
-    config: &MemberConfig,
+    config: &Config,
     disk: &mut impl SharedDisk,
     exit: &Exit,
     mut late: mpsc::UnboundedReceiver<StopReason>,

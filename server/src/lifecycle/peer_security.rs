@@ -11,10 +11,10 @@ use tracing::{info, warn};
 
 use super::certificates;
 use super::start_error::StartError;
-use crate::config::{MemberConfig, texts};
+use crate::config::{Config, texts};
 
 /// Returns the settings of peer connections: timeouts, local address and TLS.
-pub(crate) fn transport_config(config: &MemberConfig) -> Result<TransportConfig, StartError> {
+pub(crate) fn transport_config(config: &Config) -> Result<TransportConfig, StartError> {
     Ok(TransportConfig {
         dial_timeout: Duration::from_secs(1) + config.election_timeout(),
         read_timeout: config.raft_read_timeout,
@@ -26,7 +26,7 @@ pub(crate) fn transport_config(config: &MemberConfig) -> Result<TransportConfig,
 
 /// Returns the source address for outgoing peer connections, if the `SetMemberLocalAddr` feature
 /// gate is enabled.
-fn local_address(config: &MemberConfig) -> Option<IpAddr> {
+fn local_address(config: &Config) -> Option<IpAddr> {
     if !config.gates.enabled("SetMemberLocalAddr") {
         return None;
     }
@@ -42,7 +42,7 @@ fn local_address(config: &MemberConfig) -> Option<IpAddr> {
     address
 }
 
-fn tls(config: &MemberConfig) -> Result<PeerTls, TlsError> {
+fn tls(config: &Config) -> Result<PeerTls, TlsError> {
     let (security, directory) = (&config.peer_security, &config.data_dir);
     let settings =
         certificates::settings("peer", security, directory, config.listen_peer_urls.iter())?;

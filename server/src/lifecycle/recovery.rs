@@ -15,7 +15,7 @@ use super::disk::wal_options;
 use super::member::LaunchContext;
 use super::start_error::StartError;
 use super::{Control, Exit, peer_security, rejoin};
-use crate::config::MemberConfig;
+use crate::config::Config;
 use crate::driver::corruption_check;
 use crate::host::SharedDisk;
 use crate::telemetry::log::lines;
@@ -24,7 +24,7 @@ use crate::vitals::{Phase, StartupProgress};
 /// The result of [`recover`].
 pub(super) struct Recovery<'a, D: SharedDisk> {
     /// The configuration, with the result of SRV discovery.
-    pub(super) config: Cow<'a, MemberConfig>,
+    pub(super) config: Cow<'a, Config>,
     pub(super) transport: TransportConfig,
     pub(super) state: BootstrapState<D>,
 }
@@ -76,7 +76,7 @@ pub(super) async fn recover<'a, D: SharedDisk>(
 
 /// Recovers the member, bootstraps it, or lets it rejoin its cluster.
 async fn initial_state<D: SharedDisk>(
-    config: &MemberConfig,
+    config: &Config,
     transport: &TransportConfig,
     peers: &[(Bound, bool)],
     (disk, log): (D, wal::Options),
@@ -93,7 +93,7 @@ async fn initial_state<D: SharedDisk>(
 
 /// Runs the initial corruption check. A mismatch that lets the member start is noted in `state`.
 async fn compare_with_peers<D: SharedDisk>(
-    config: &MemberConfig,
+    config: &Config,
     transport: &TransportConfig,
     disk: &mut D,
     state: &mut BootstrapState<D>,

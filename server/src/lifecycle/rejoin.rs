@@ -19,7 +19,7 @@ use tracing::{info, warn};
 
 use super::bootstrap::{BootstrapError, BootstrapState, create_cluster, lease_config};
 use super::start_error::StartError;
-use crate::config::{MemberConfig, resolve, texts};
+use crate::config::{Config, resolve, texts};
 use crate::disk::reserve;
 use crate::host;
 use crate::host::clock::Clock;
@@ -34,7 +34,7 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Waits until this member has a place in a cluster, and returns its initial state.
 pub(super) async fn rejoin<D: Disk + Clone>(
-    config: &MemberConfig,
+    config: &Config,
     transport: &TransportConfig,
     listeners: &[(Bound, bool)],
     (mut disk, log): (D, wal::Options),
@@ -108,7 +108,7 @@ pub(super) async fn rejoin<D: Disk + Clone>(
 }
 
 fn settings(
-    config: &MemberConfig,
+    config: &Config,
     cause: &Cause,
     log: wal::Options,
 ) -> Result<Settings, crate::config::ConfigError> {
@@ -141,7 +141,7 @@ async fn poll(client: &PeerClient, urls: &[String], request: &RejoinRequest) -> 
 /// Deletes the files that were set aside if the new data needs their space. While it writes a
 /// checkpoint, a member holds two copies of its data.
 fn keep_old_files_if_they_fit(
-    config: &MemberConfig,
+    config: &Config,
     disk: &mut impl Disk,
     log: &wal::Options,
 ) -> Result<(), quorate_core::disk::DiskError> {

@@ -12,7 +12,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, sleep_until};
 use tracing::{info, warn};
 
-use crate::config::MemberConfig;
+use crate::config::Config;
 use crate::embed::{Error, Member};
 use crate::lifecycle::Stage;
 use crate::lifecycle::shutdown::SHUTDOWN_TIMEOUT;
@@ -26,7 +26,7 @@ const INTERRUPT: &str = "interrupt";
 /// Runs a member until it stops. Returns the result of [`Member::stopped`] along with the member,
 /// which may still be releasing its resources.
 pub(crate) fn serve(
-    config: MemberConfig,
+    config: Config,
     arguments: &[String],
 ) -> io::Result<(Member, Result<(), Error>)> {
     let mut runtime = tokio::runtime::Builder::new_current_thread();

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use quorate_daemon::internal::install_signal_handlers;
 use quorate_daemon::log::{flush, print_last_message};
 
-use crate::config::{self, ConfigRejection, MemberConfig, NotRunnable};
+use crate::config::{self, Config, ConfigRejection, NotRunnable};
 use crate::embed::{Error, ErrorKind};
 use crate::host::allocator;
 use crate::lifecycle::start_error::StartError;
@@ -108,7 +108,7 @@ fn report_invalid_config(rejection: &ConfigRejection, arguments: &[String]) -> E
     ExitCode::FAILURE
 }
 
-fn serve(config: MemberConfig, arguments: &[String]) -> ExitCode {
+fn serve(config: Config, arguments: &[String]) -> ExitCode {
     if let Err(error) = log::init(&config.log) {
         let notices = config.notices.clone();
         return report_invalid_config(

@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 use crate::auth::KeyId;
 use crate::config::retention::Retention;
 use crate::config::secrets::PRIVATE_FLAGS;
-use crate::config::{MemberConfig, duration_text};
+use crate::config::{Config, duration_text};
 
 /// Others get nothing that depends on this value, because even a hash helps to guess the secret.
 const JWT_SECRET: &str = "auth-token (hash of the JWT secret)";
@@ -19,7 +19,7 @@ const JWT_SECRET: &str = "auth-token (hash of the JWT secret)";
 pub(crate) struct SharedSettings(Vec<(&'static str, String)>);
 
 impl SharedSettings {
-    pub(crate) fn new(config: &MemberConfig) -> Self {
+    pub(crate) fn new(config: &Config) -> Self {
         let text = |value: &dyn ToString| value.to_string();
         let quota = |(prefix, bytes): &(String, u64)| format!("{prefix}={bytes}");
         let mut quotas: Vec<_> = config.prefix_quotas.iter().map(quota).collect();

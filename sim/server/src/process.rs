@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use madsim::net::NetSim;
-use quorate_server::internal::{MemberConfig, load_config};
+use quorate_server::config::{self, Config};
 use quorate_server::simulated;
 
 use crate::disk::Timed;
@@ -48,7 +48,7 @@ pub(crate) async fn run_proxy(urls: Vec<String>) {
 }
 
 /// Builds a member's configuration by parsing the flags that a user would pass.
-fn configuration(machine: usize, world: &World) -> MemberConfig {
+fn configuration(machine: usize, world: &World) -> Config {
     let (options, features, member) = (&world.options, &world.features, &world.members[machine]);
     let initial = (0..options.members).map(|it| format!("m{it}={}", peer_url(it, false)));
     let initial = initial.collect::<Vec<_>>().join(",");
@@ -102,7 +102,7 @@ fn configuration(machine: usize, world: &World) -> MemberConfig {
     }
     flags.extend_from_slice(&features.flags);
     let password = ("QUORATE_INITIAL_ROOT_PASSWORD".into(), ROOT_PASSWORD.into());
-    let config = load_config(&flags, features.auth.then_some(password).as_slice());
+    let config = config::load(&flags, features.auth.then_some(password).as_slice());
     let mut config = config.expect("the simulator's flags are valid");
     config.tuning = options.tuning;
     config

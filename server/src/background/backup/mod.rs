@@ -30,7 +30,7 @@ use self::observer::Observer;
 use self::report::Reporter;
 use self::snapshots::SnapshotSource;
 use self::wal::WalReader;
-use crate::config::{Backups, MemberConfig};
+use crate::config::{Backups, Config};
 use crate::event_loop::EventLoop;
 use crate::host;
 use crate::host::priority::ThreadPriority;
@@ -59,7 +59,7 @@ impl Backup {
     /// requests Raft entries from the WAL thread through `wal_queue`, and receives them on
     /// `copied`.
     pub(crate) fn start(
-        config: &MemberConfig,
+        config: &Config,
         options: &Backups,
         event_loop: &EventLoop,
         wal_queue: Arc<Queue<Work>>,

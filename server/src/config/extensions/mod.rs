@@ -14,7 +14,7 @@ use quorate_etcd_cli::cobra::lookup::edit_distance;
 use super::backups::KEY_FILE;
 use super::flags::{FLAGS, Flag, find};
 use super::settings::Settings;
-use super::{ConfigError, MemberConfig, Notice, duration_text};
+use super::{Config, ConfigError, Notice, duration_text};
 
 pub(super) const PASSWORD: &str = "initial-root-password";
 
@@ -61,10 +61,7 @@ pub(super) fn resembling(name: &str) -> Option<&'static Flag> {
 /// # Errors
 /// Fails for a misspelled setting whose default would delete backups, or leave them or the cluster
 /// unprotected.
-pub(super) fn check(
-    settings: &Settings,
-    config: &MemberConfig,
-) -> Result<Vec<Notice>, ConfigError> {
+pub(super) fn check(settings: &Settings, config: &Config) -> Result<Vec<Notice>, ConfigError> {
     let mut notices = ignored(settings)?;
     notices.extend(adjusted(settings, config));
     notices.extend(suspicious(config));
@@ -108,7 +105,7 @@ fn ignored(settings: &Settings) -> Result<Vec<Notice>, ConfigError> {
 }
 
 /// Reports the settings whose effect another setting changes.
-fn adjusted(settings: &Settings, config: &MemberConfig) -> Vec<Notice> {
+fn adjusted(settings: &Settings, config: &Config) -> Vec<Notice> {
     let mut notices = Vec::new();
     for name in ["backup-image-interval", KEY_FILE, "backup-retention"] {
         if config.backups.is_none() && find(name).is_some_and(|it| settings.is_changed(it)) {
@@ -139,7 +136,7 @@ fn not_applied(name: &str, reason: &str) -> Notice {
 }
 
 /// Reports valid values that are rarely intended.
-fn suspicious(config: &MemberConfig) -> Vec<Notice> {
+fn suspicious(config: &Config) -> Vec<Notice> {
     let mut notices = Vec::new();
     let mut warn = |name: &str, reason: &str| {
         let notice = Notice::warn("a setting looks like a mistake");

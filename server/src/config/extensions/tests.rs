@@ -9,7 +9,7 @@ use crate::config::flags::Kind;
 use crate::config::testing::{arguments, outcome};
 use crate::config::{LogConfig, NotRunnable, NoticeLevel};
 
-type Outcome = Result<MemberConfig, NotRunnable>;
+type Outcome = Result<Config, NotRunnable>;
 
 /// Relative to the crate's directory, in which tests run.
 const SAMPLE_KEY_FILE: &str = "tests/data/backup-key.txt";

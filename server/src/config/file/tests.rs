@@ -3,11 +3,11 @@
 use super::super::checks::Origin;
 use super::super::flags::FLAGS;
 use super::super::testing::{outcome, rejection};
-use super::super::{MemberConfig, NoticeLevel, texts};
+use super::super::{Config, NoticeLevel, texts};
 use super::*;
 
-fn config(text: &str) -> Result<MemberConfig, ConfigError> {
-    MemberConfig::new(&parse(text, &mut Vec::new())?, Origin::File, || None)
+fn config(text: &str) -> Result<Config, ConfigError> {
+    Config::new(&parse(text, &mut Vec::new())?, Origin::File, || None)
 }
 
 fn error(text: &str) -> String {

@@ -16,7 +16,7 @@ use quorate_proto::etcdserverpb as pb;
 use tracing::{info, warn};
 
 use super::{BootstrapError, BootstrapState, lease_config};
-use crate::config::{ETCD_VERSION, MemberConfig, Url, resolve, texts};
+use crate::config::{Config, ETCD_VERSION, Url, resolve, texts};
 
 /// The oldest cluster version that this member can join. The newest is `ETCD_VERSION`.
 const CLUSTER_VERSION_MIN: (u64, u64) = (3, 0);
@@ -32,7 +32,7 @@ pub(crate) struct JoinedCluster {
 /// Fetches the cluster ID and this member's ID from the running cluster, checks version
 /// compatibility, and creates an empty WAL.
 pub(super) async fn join<D: Disk + Clone>(
-    config: &MemberConfig,
+    config: &Config,
     transport: &TransportConfig,
     empty: EmptyDisk<D>,
 ) -> Result<BootstrapState<D>, BootstrapError> {

@@ -45,7 +45,7 @@ use tracing::{info, warn};
 pub(crate) use discovery::DiscoveryError;
 pub(crate) use srv::discover_by_srv;
 
-use crate::config::{ConfigError, MemberConfig, has_duplicate_url, parse_cluster};
+use crate::config::{Config, ConfigError, has_duplicate_url, parse_cluster};
 use crate::host::{self, SharedDisk};
 use crate::telemetry::log::lines;
 use crate::vitals::{Phase, StartupProgress};
@@ -157,7 +157,7 @@ pub(crate) enum Outcome<D: Disk> {
 /// Recovers the member from its data directory. If the directory is empty, creates or joins a
 /// cluster.
 pub(crate) async fn open_or_create<D: SharedDisk>(
-    config: &MemberConfig,
+    config: &Config,
     transport: &TransportConfig,
     mut disk: D,
     log: wal::Options,
@@ -183,7 +183,7 @@ pub(crate) async fn open_or_create<D: SharedDisk>(
 }
 
 async fn open<D: SharedDisk>(
-    config: &MemberConfig,
+    config: &Config,
     transport: &TransportConfig,
     disk: D,
     log: wal::Options,
@@ -249,7 +249,7 @@ async fn open<D: SharedDisk>(
 /// Checks a member that has no data and has never had a leader. Returns its real ID if it has
 /// bootstrapped from its flags while it could not reach the cluster that it belongs to.
 async fn find_mistaken_bootstrap<D: Disk>(
-    config: &MemberConfig,
+    config: &Config,
     transport: &TransportConfig,
     state: &BootstrapState<D>,
 ) -> Option<MemberId> {
@@ -261,7 +261,7 @@ async fn find_mistaken_bootstrap<D: Disk>(
 }
 
 /// Logs what was found in the data directory, including any WAL repair.
-fn log_recovery<D: Disk>(config: &MemberConfig, existing: &ExistingData<D>) {
+fn log_recovery<D: Disk>(config: &Config, existing: &ExistingData<D>) {
     if let Some(repair) = &existing.repair {
         warn!(
             path = repair.path,
@@ -290,7 +290,7 @@ fn log_recovery<D: Disk>(config: &MemberConfig, existing: &ExistingData<D>) {
 /// Resumes an interrupted attempt to bootstrap or join a cluster. That attempt created a WAL but
 /// wrote no entries to it.
 async fn resume_bootstrap<D: Disk>(
-    config: &MemberConfig,
+    config: &Config,
     existing: ExistingData<D>,
 ) -> Result<BootstrapState<D>, BootstrapError> {
     let replica = existing.replica;
@@ -312,7 +312,7 @@ async fn resume_bootstrap<D: Disk>(
 }
 
 async fn restart<D: Disk>(
-    config: &MemberConfig,
+    config: &Config,
     transport: &TransportConfig,
     existing: ExistingData<D>,
     prefetched: Option<PreloadedCheckpoint>,
@@ -341,7 +341,7 @@ async fn restart<D: Disk>(
 
 /// Removes all other members from the cluster, and syncs the change to the WAL.
 async fn force_new_cluster<D: Disk>(
-    config: &MemberConfig,
+    config: &Config,
     transport: &TransportConfig,
     recovered: &mut Recovered,
     replica: &mut Replica<D>,
@@ -364,7 +364,7 @@ fn append_durably<D: Disk>(
 }
 
 pub(crate) async fn create_cluster<D: Disk + Clone>(
-    config: &MemberConfig,
+    config: &Config,
     transport: &TransportConfig,
     empty: EmptyDisk<D>,
 ) -> Result<BootstrapState<D>, BootstrapError> {
@@ -377,9 +377,7 @@ pub(crate) async fn create_cluster<D: Disk + Clone>(
 
 /// Returns the cluster's initial members, along with this member's ID and the cluster ID. The
 /// member list comes from the flags, from DNS or from the discovery service.
-async fn initial_members(
-    config: &MemberConfig,
-) -> Result<(Vec<MemberRecord>, Metadata), BootstrapError> {
+async fn initial_members(config: &Config) -> Result<(Vec<MemberRecord>, Metadata), BootstrapError> {
     let from_dns = discover_by_srv(config).await?;
     let config = from_dns.as_ref().unwrap_or(config);
     let (members, metadata) = config.initial_members()?;
@@ -394,7 +392,7 @@ async fn initial_members(
     if has_duplicate_url(&urls) {
         return Err(BootstrapError::DuplicateUrl(initial_cluster));
     }
-    let discovered = MemberConfig {
+    let discovered = Config {
         initial_cluster,
         ..config.clone()
     };
@@ -408,7 +406,7 @@ fn unix_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-pub(crate) fn lease_config(config: &MemberConfig) -> lease::Config {
+pub(crate) fn lease_config(config: &Config) -> lease::Config {
     let checkpoint = config.gates.enabled("LeaseCheckpoint");
     lease::Config::new(config.heartbeat_interval, config.election_ticks, checkpoint)
 }

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use super::BootstrapError;
-use crate::config::{ConfigError, MemberConfig, Url};
+use crate::config::{Config, ConfigError, Url};
 
 /// Timeout for fetching the member list from a peer, the same as in etcd.
 const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -33,7 +33,7 @@ impl Listing {
     ///
     /// Another cluster ID does not show that, because a restore or a recovery changes the IDs but
     /// not the members' flags. Only another token does.
-    fn is_being_replaced(&self, own: Metadata, config: &MemberConfig) -> bool {
+    fn is_being_replaced(&self, own: Metadata, config: &Config) -> bool {
         // An entry has no name between `member add` and the member's first start.
         let is_awaited = self.entry.name.is_empty();
         if self.cluster == own.cluster || is_awaited || config.repair.auto_rejoin {
@@ -52,7 +52,7 @@ pub(super) async fn check_not_bootstrapped(
     transport: &TransportConfig,
     members: &[MemberRecord],
     own: Metadata,
-    config: &MemberConfig,
+    config: &Config,
 ) -> Result<(), BootstrapError> {
     for listing in own_listings(transport, members, own).await {
         if listing.is_being_replaced(own, config) {
@@ -84,7 +84,7 @@ pub(super) async fn find_id_in_other_cluster(
     transport: &TransportConfig,
     members: &[MemberRecord],
     own: Metadata,
-    config: &MemberConfig,
+    config: &Config,
 ) -> Option<MemberId> {
     let mut listings = own_listings(transport, members, own).await.into_iter();
     let found =
@@ -112,7 +112,7 @@ pub(super) async fn check_quorum_is_lost(
     transport: &TransportConfig,
     members: &[MemberRecord],
     own: Metadata,
-    config: &MemberConfig,
+    config: &Config,
 ) -> Result<(), ConfigError> {
     let Some(local) = members.iter().find(|it| it.id == own.member) else {
         return Ok(());
@@ -148,7 +148,7 @@ pub(super) async fn check_quorum_is_lost(
 
 /// Returns whether the peers of `local` may reach this process. The advertised URLs have no effect
 /// after the first start, and so are often outdated. A listener on the same port therefore counts.
-fn may_receive_peer_traffic(local: &MemberRecord, config: &MemberConfig) -> bool {
+fn may_receive_peer_traffic(local: &MemberRecord, config: &Config) -> bool {
     let mut stored = local.peer_urls.iter().filter_map(|it| Url::parse(it).ok());
     stored.any(|url| {
         let mut listeners = config.listen_peer_urls.iter();

@@ -15,14 +15,12 @@ use quorate_net::srv::{SrvResolver, service_name};
 use tracing::{info, warn};
 
 use super::BootstrapError;
-use crate::config::{MemberConfig, SrvDiscovery, Url, parse_cluster, texts};
+use crate::config::{Config, SrvDiscovery, Url, parse_cluster, texts};
 
 /// Looks up the initial members in DNS SRV records, and returns a copy of `config` with
 /// `initial_cluster` filled in. Returns `None` if SRV discovery is disabled, or if
 /// `initial_cluster` is already set.
-pub(crate) async fn discover_by_srv(
-    config: &MemberConfig,
-) -> Result<Option<MemberConfig>, BootstrapError> {
+pub(crate) async fn discover_by_srv(config: &Config) -> Result<Option<Config>, BootstrapError> {
     match &config.by_dns {
         Some(by_dns) if config.initial_cluster.is_empty() => {
             let resolved = resolve_initial_cluster(config, by_dns, &SrvResolver::system()).await?;
@@ -34,10 +32,10 @@ pub(crate) async fn discover_by_srv(
 
 /// Queries the SRV records, and returns a copy of `config` with `initial_cluster` set from them.
 async fn resolve_initial_cluster(
-    config: &MemberConfig,
+    config: &Config,
     by_dns: &SrvDiscovery,
     resolver: &SrvResolver,
-) -> Result<MemberConfig, BootstrapError> {
+) -> Result<Config, BootstrapError> {
     let results = query_members(config, by_dns, resolver).await;
     if !results.errors.is_empty() {
         let error = results.errors.join("\n");
@@ -80,7 +78,7 @@ struct SrvResults {
 }
 
 async fn query_members(
-    config: &MemberConfig,
+    config: &Config,
     by_dns: &SrvDiscovery,
     resolver: &SrvResolver,
 ) -> SrvResults {
@@ -121,7 +119,7 @@ async fn query_members(
 
 /// An SRV lookup for one service name and URL scheme.
 struct SrvQuery<'a> {
-    config: &'a MemberConfig,
+    config: &'a Config,
     service: &'a str,
     scheme: &'a str,
 }
@@ -204,7 +202,7 @@ mod tests {
 
     /// Runs SRV discovery for a member `m1` with `flags`, against a local DNS server that serves
     /// `zone`.
-    async fn discover(zone: DnsServer, flags: &str) -> Result<MemberConfig, String> {
+    async fn discover(zone: DnsServer, flags: &str) -> Result<Config, String> {
         let config = config(&format!("--name m1 --discovery-srv cluster.test {flags}"));
         let resolver = SrvResolver::at(zone.serve("127.0.0.1:0"));
         let by_dns = config.by_dns.clone().unwrap();

@@ -13,7 +13,7 @@ use tracing::{info, warn};
 
 use super::caller::Caller;
 use super::propose::{propose, propose_unless};
-use crate::config::MemberConfig;
+use crate::config::Config;
 use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
 use crate::state::ServerState;
@@ -53,10 +53,7 @@ pub(crate) fn admit(state: &ServerState, rpc: Option<Rpc>) -> Result<(), Status>
 
 /// Enables authentication with `--initial-root-password`, unless it is enabled. Must finish before
 /// the member accepts clients, so that none of them can choose the root password.
-pub(crate) async fn initialize_auth(
-    event_loop: &EventLoop,
-    config: &MemberConfig,
-) -> Result<(), String> {
+pub(crate) async fn initialize_auth(event_loop: &EventLoop, config: &Config) -> Result<(), String> {
     let guard = &event_loop.state().guard;
     let Some(required) = config
         .required_auth

@@ -16,7 +16,7 @@ pub use quorate_daemon::log::running;
 
 use super::FATAL;
 use crate::config::{
-    ConfigRejection, Discovery, MemberConfig, Notice, NoticeLevel, duration_text, texts,
+    Config, ConfigRejection, Discovery, Notice, NoticeLevel, duration_text, texts,
 };
 use crate::vitals::Phase;
 
@@ -97,7 +97,7 @@ pub(crate) fn discovery_failed(discovery: &Discovery, error: &impl Display) {
 }
 
 /// Logs whether the data directory is already initialized. Called before the directory is opened.
-pub(crate) fn found_data_directory(config: &MemberConfig, member_initialized: bool) {
+pub(crate) fn found_data_directory(config: &Config, member_initialized: bool) {
     let directory = config.data_dir.display().to_string();
     if member_initialized {
         info!(
@@ -133,7 +133,7 @@ pub(crate) fn skipping_tick_advance(election_ticks: u32) {
 }
 
 /// Logs that the member's name and client URLs have been published to the cluster through Raft.
-pub(crate) fn published_member(member: MemberId, cluster: ClusterId, config: &MemberConfig) {
+pub(crate) fn published_member(member: MemberId, cluster: ClusterId, config: &Config) {
     info!(
         "local-member-id" = hex(member.0),
         "local-member-attributes" =
@@ -185,7 +185,7 @@ pub fn serving_metrics(url: &str) {
 }
 
 /// Logs the member's URLs at the end of startup.
-pub(crate) fn now_serving_urls(member: MemberId, config: &MemberConfig) {
+pub(crate) fn now_serving_urls(member: MemberId, config: &Config) {
     info!(
         "local-member-id" = hex(member.0),
         "initial-advertise-peer-urls" = ?texts(&config.initial_advertise_peer_urls),
@@ -214,16 +214,16 @@ pub fn received_signal(signal: &str) {
 }
 
 /// Logs that shutdown has begun.
-pub(crate) fn closing_server(config: &MemberConfig) {
+pub(crate) fn closing_server(config: &Config) {
     closing_line(config, false);
 }
 
 /// Logs that shutdown is complete.
-pub(crate) fn closed_server(config: &MemberConfig) {
+pub(crate) fn closed_server(config: &Config) {
     closing_line(config, true);
 }
 
-fn closing_line(config: &MemberConfig, done: bool) {
+fn closing_line(config: &Config, done: bool) {
     info!(
         name = config.name,
         "data-dir" = %config.data_dir.display(),

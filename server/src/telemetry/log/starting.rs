@@ -9,7 +9,7 @@ use serde_json::Value;
 use tracing::info;
 
 use crate::config::retention::Retention;
-use crate::config::{ETCD_VERSION, MemberConfig, duration_text, secrets, texts};
+use crate::config::{Config, ETCD_VERSION, duration_text, secrets, texts};
 
 /// The v2 deprecation stage that etcd 3.7 reports, regardless of `--v2-deprecation`.
 const V2_DEPRECATION: &str = "write-only";
@@ -31,7 +31,7 @@ const DISCOVERY: &[&str] = &[
 ];
 
 /// Logs the whole configuration. Called once, before the member starts.
-pub(crate) fn starting_server(config: &MemberConfig, member_initialized: bool) {
+pub(crate) fn starting_server(config: &Config, member_initialized: bool) {
     let more = fields(config, member_initialized).to_json();
     info!(more, "starting an etcd server");
     let more = extension_fields(config).to_json();
@@ -56,14 +56,14 @@ impl Fields {
     }
 
     /// Adds a field with the name and value of each flag.
-    fn add_flags(&mut self, config: &MemberConfig, flags: &[&'static str]) {
+    fn add_flags(&mut self, config: &Config, flags: &[&'static str]) {
         for flag in flags {
             self.add(flag, config.logged_flags[flag].clone());
         }
     }
 }
 
-fn fields(config: &MemberConfig, member_initialized: bool) -> Fields {
+fn fields(config: &Config, member_initialized: bool) -> Fields {
     let mut out = Fields::default();
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     out.add("quorate-version", env!("CARGO_PKG_VERSION"));
@@ -86,7 +86,7 @@ fn fields(config: &MemberConfig, member_initialized: bool) -> Fields {
     out
 }
 
-fn add_member(out: &mut Fields, config: &MemberConfig) {
+fn add_member(out: &mut Fields, config: &Config) {
     let wal_dir = config.dedicated_wal_dir.clone().unwrap_or_default();
     let member_dir = config.data_dir.join("member");
     out.add("name", config.name.as_str());
@@ -113,7 +113,7 @@ fn add_member(out: &mut Fields, config: &MemberConfig) {
 
 /// Adds the log fields for the member's URLs and bootstrap settings. As in etcd, the fields for the
 /// initial cluster and its token are blank if the member already has data.
-fn add_cluster(out: &mut Fields, config: &MemberConfig, member_initialized: bool) {
+fn add_cluster(out: &mut Fields, config: &Config, member_initialized: bool) {
     for (name, urls) in [
         (
             "initial-advertise-peer-urls",
@@ -143,7 +143,7 @@ fn add_cluster(out: &mut Fields, config: &MemberConfig, member_initialized: bool
     out.add("initial-cluster-token", token);
 }
 
-fn add_checks_and_compaction(out: &mut Fields, config: &MemberConfig) {
+fn add_checks_and_compaction(out: &mut Fields, config: &Config) {
     let initial_check = config.gates.enabled("InitialCorruptCheck");
     let corrupt_check = duration_text(config.corrupt_check_interval);
     let compact_check = duration_text(config.compact_hash_check_interval);
@@ -162,7 +162,7 @@ fn add_checks_and_compaction(out: &mut Fields, config: &MemberConfig) {
     out.add("auto-compaction-interval", retention);
 }
 
-fn extension_fields(config: &MemberConfig) -> Fields {
+fn extension_fields(config: &Config) -> Fields {
     let mut out = Fields::default();
     let (policies, repair) = (&config.policies, &config.repair);
     let target = config.backups.as_ref().map_or("", |it| &it.address);
