@@ -6,5 +6,5 @@ cd "$(dirname "$0")/../.."
 
 build=(--release --quiet --package quorate-sim --features museum)
 cargo test "${build[@]}" --bins
-cargo test "${build[@]}" --lib --test simulations -- museum:: injected_bugs:: shrink::
+cargo test "${build[@]}" --lib --test simulations -- bugs:: shrink::
 cargo run "${build[@]}" -- injected-bugs --trails "${TRAILS:-1}" --jobs "${JOBS:-$(nproc)}"

@@ -23,10 +23,4 @@ pub use crate::store::watch::large::LargeRevision;
 pub mod interface {
     pub use crate::protocol::interface::*;
 }
-
-/// The registry of injected bugs, and the switch that enables them.
-#[cfg(feature = "museum")]
-pub mod bugs {
-    pub use crate::museum::*;
-}
 pub use crate::files::wal::segment::is_live_segment;

@@ -77,13 +77,13 @@ pub use self::runtime::record;
 #[doc(hidden)]
 pub use self::runtime::trace;
 pub use self::runtime::version;
+#[cfg(feature = "museum")]
+#[doc(hidden)]
+pub use self::search::bugs;
 #[doc(hidden)]
 pub use self::search::cause;
 #[doc(hidden)]
 pub use self::search::crash_points;
-#[cfg(feature = "museum")]
-#[doc(hidden)]
-pub use self::search::museum;
 #[doc(hidden)]
 pub use self::search::parallel;
 #[doc(hidden)]
@@ -104,7 +104,7 @@ pub mod internal {
     pub use crate::scenario::variants::Variant;
     pub use crate::scenario::write::write as write_scenario;
     #[cfg(feature = "museum")]
-    pub use crate::search::museum;
+    pub use crate::search::bugs;
     pub use crate::search::{cause, guide, shrink};
     pub use quorate_sim_search::{junit, output};
 }

@@ -195,7 +195,7 @@ fn mutants_in_error(message: &Value) -> Vec<u32> {
 
 /// The start of the call that is inserted into the source code to test whether a mutant is enabled.
 /// The mutant's number is appended as the argument.
-const SWITCH: &str = "crate::museum::planted_mutant(";
+const SWITCH: &str = "crate::bugs::is_mutant_enabled(";
 
 /// Returns `text` with each mutated expression or statement wrapped in a run-time switch between
 /// the mutant and the original code.
@@ -255,12 +255,12 @@ mod tests {
             root: crate::WORKSPACE.into(),
             directory: directory.path().to_owned(),
         };
-        let moved = copy.directory.join("core/src/museum.rs");
+        let moved = copy.directory.join("core/src/bugs.rs");
         write(&moved, "").unwrap();
         copy.refresh(&BTreeSet::new()).unwrap();
         assert!(!moved.exists());
-        let switch = SWITCH.strip_prefix("crate::museum::").unwrap();
-        let module = read(&copy.directory.join("core/src/museum/mutants.rs")).unwrap();
+        let switch = SWITCH.strip_prefix("crate::bugs::").unwrap();
+        let module = read(&copy.directory.join("core/src/bugs/mutants.rs")).unwrap();
         assert!(module.contains(&format!("pub fn {switch}")));
     }
 

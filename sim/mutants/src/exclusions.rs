@@ -13,6 +13,7 @@ use std::path::Path;
 /// - Injected bugs and test support.
 /// - The hash function that the simulator uses for its own random choices.
 const PATHS: &[&str] = &[
+    "bugs",
     "compat",
     "files/checkpoint/bolt/check.rs",
     "files/checkpoint/bolt/checksum.rs",
@@ -29,7 +30,6 @@ const PATHS: &[&str] = &[
     "machine/node/measure.rs",
     "machine/node/versions.rs",
     "maintenance/offline/mod.rs",
-    "museum",
     "primitives/disk.rs",
     "primitives/error",
     "primitives/splitmix.rs",

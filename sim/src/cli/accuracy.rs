@@ -9,11 +9,11 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use quorate_sim::budget;
-use quorate_sim::internal::cause::Attribution;
-use quorate_sim::internal::museum::{
+use quorate_sim::internal::bugs::{
     BugTarget, Detection, Diagnosis, Grouping, Runs, SEARCH_SEED_STRIDE, Verdict,
     parallel_for_each, site,
 };
+use quorate_sim::internal::cause::Attribution;
 use quorate_sim::internal::options::Suite;
 use quorate_sim::parallel::parallel_map;
 

@@ -178,7 +178,7 @@ pub(crate) fn simulator_command(arguments: &str) -> String {
 /// if no bug is injected.
 pub(crate) fn bug_argument() -> String {
     #[cfg(feature = "museum")]
-    return super::museum::bug_arguments();
+    return super::bugs::bug_arguments();
     #[cfg(not(feature = "museum"))]
     String::new()
 }

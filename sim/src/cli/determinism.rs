@@ -152,7 +152,7 @@ fn print_result(arguments: &RunArguments, runs: u64, differing: &[Difference]) {
 #[cfg(all(test, feature = "museum"))]
 mod tests {
     use clap::Parser as _;
-    use quorate_core::internal::bugs::{Bug, set_injected};
+    use quorate_core::bugs::{Bug, set_injected};
 
     use super::*;
     use crate::cli::Arguments;

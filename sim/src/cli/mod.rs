@@ -11,6 +11,8 @@ mod accuracy;
 mod arguments;
 mod artifacts;
 mod batch;
+#[cfg(feature = "museum")]
+mod bugs;
 mod case_source;
 mod causes;
 mod chaos;
@@ -25,8 +27,6 @@ mod json;
 mod judge;
 mod limit;
 mod list;
-#[cfg(feature = "museum")]
-mod museum;
 #[cfg(feature = "museum")]
 mod mutants;
 mod page;
@@ -75,8 +75,8 @@ struct Arguments {
     no_deadline: bool,
     /// Inject a known bug, such as B07 or old-id, to see how the simulator catches it.
     #[cfg(feature = "museum")]
-    #[arg(long = "inject-bug", global = true, value_name = "BUG", value_parser = museum::parse_bug)]
-    injected_bugs: Vec<quorate_core::museum::Bug>,
+    #[arg(long = "inject-bug", global = true, value_name = "BUG", value_parser = bugs::parse_bug)]
+    injected_bugs: Vec<quorate_core::bugs::Bug>,
     /// Enable a mutant (only in a build made by quorate-mutants).
     #[cfg(feature = "museum")]
     #[arg(long, global = true, hide = true, value_name = "N")]
@@ -127,7 +127,7 @@ enum Command {
     Repair(run::Run),
     /// Inject known bugs one at a time and measure how quickly each is found.
     #[cfg(feature = "museum")]
-    InjectedBugs(museum::InjectedBugs),
+    InjectedBugs(bugs::InjectedBugs),
     /// Run seeds on behalf of quorate-mutants, the mutation testing tool.
     #[cfg(feature = "museum")]
     #[command(hide = true)]
@@ -143,10 +143,10 @@ fn exit_code(passed: bool) -> ExitCode {
 pub(crate) fn main() -> ExitCode {
     let arguments = Arguments::parse();
     #[cfg(feature = "museum")]
-    museum::inject(&arguments.injected_bugs);
+    bugs::inject(&arguments.injected_bugs);
     #[cfg(feature = "museum")]
     if let Some(number) = arguments.mutant {
-        quorate_core::museum::plant_mutant(number);
+        quorate_core::bugs::enable_mutant(number);
     }
     if let Some(warning) = arguments
         .found_with

@@ -13,7 +13,7 @@
 use std::io::BufRead as _;
 use std::process::ExitCode;
 
-use quorate_core::museum::{Effect, survey};
+use quorate_core::bugs::{Effect, survey};
 use quorate_sim::check::keep_going;
 use quorate_sim::internal::run::run_at_most;
 use quorate_sim::scenario::ScenarioError;

@@ -312,7 +312,7 @@ impl<'a> Report<'a> {
         let text = format!("{seconds:.1} s ({rate:.1} seeds/s{speed})");
         row("Wall time:", text);
         #[cfg(feature = "museum")]
-        for bug in quorate_core::museum::injected() {
+        for bug in quorate_core::bugs::injected() {
             let id = bug.id();
             let text = format!(
                 "{id} was not caught; `quorate-sim injected-bugs {id}` runs a longer, targeted search"

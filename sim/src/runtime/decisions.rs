@@ -255,7 +255,7 @@ pub(crate) fn on_sample(number: u32, counter: u64, value: u64) -> u64 {
 /// decisions.
 pub(crate) fn on_event(event: u64) {
     #[cfg(feature = "museum")]
-    quorate_core::museum::on_event(event);
+    quorate_core::bugs::on_event(event);
     RECORDER.with_borrow_mut(|recorder| {
         if let Some(recorder) = recorder {
             recorder.event = event;

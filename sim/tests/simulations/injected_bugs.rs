@@ -2,7 +2,7 @@
 //! each one makes a seed fail.
 #![cfg(feature = "museum")]
 
-use quorate_core::museum::{Bug, set_injected};
+use quorate_core::bugs::{Bug, set_injected};
 use quorate_sim::check::source_hints::source_paths;
 use quorate_sim::embedded::{Cluster, Options};
 use quorate_sim::options::Suite;

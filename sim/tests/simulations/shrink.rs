@@ -5,11 +5,11 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_core::museum::{Bug, set_injected, with_trigger_limit};
+use quorate_core::bugs::{Bug, set_injected, with_trigger_limit};
 use quorate_sim::budget::{self, Budget, events_in};
+use quorate_sim::bugs::{BugTarget, Grouping, SEARCH_SEED_STRIDE, site};
 use quorate_sim::cause::{Attribution, Cause, Origin};
 use quorate_sim::internal::write_scenario;
-use quorate_sim::museum::{BugTarget, Grouping, SEARCH_SEED_STRIDE, site};
 use quorate_sim::options::{Case, Options};
 use quorate_sim::run::{catch_panics, run_scenario};
 use quorate_sim::scenario::Scenario;

@@ -5,7 +5,7 @@ use super::error::WalError;
 use super::record::Encoder;
 use super::segment::{self, Segment};
 use super::write::Wal;
-use crate::museum::failpoint;
+use crate::bugs::failpoint;
 use crate::primitives::disk::{
     Disk, DiskError, DiskErrorKind, DiskFile, remove_if_exists, remove_on_error,
 };

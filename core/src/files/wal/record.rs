@@ -31,7 +31,7 @@ use quorate_proto::walpb;
 use super::append::SnapshotRecord;
 use super::error::{Damage, WalError};
 use super::frame::{self, LENGTH_BYTES};
-use crate::museum::failpoint;
+use crate::bugs::failpoint;
 
 /// The maximum length of a protobuf varint.
 const VARINT_BYTES_MAX: usize = 10;

@@ -12,7 +12,7 @@ use super::log::{EntryIndex, Position};
 use super::record::{ENTRY_OVERHEAD_BYTES, Encoder, STATE_BYTES_MAX};
 use super::segment::{self, Segment};
 use super::{Metadata, Options};
-use crate::museum::failpoint;
+use crate::bugs::failpoint;
 use crate::primitives::disk::{Disk, DiskError, DiskFile, remove_if_exists, remove_on_error};
 use crate::primitives::repair::{DamagedData, FileDamage};
 use crate::primitives::types::{Index, Term};

@@ -19,7 +19,7 @@ use quorate_proto::etcdserverpb as pb;
 use super::backlog::Backlog;
 use super::context::Context;
 use super::reads::ReadPurpose;
-use crate::museum::failpoint;
+use crate::bugs::failpoint;
 use crate::primitives::error::RequestError;
 use crate::primitives::sizes::Size;
 use crate::primitives::types::{Index, LeaseId, Term, Ticket, Time};

@@ -66,8 +66,8 @@ pub use phases::Phase;
 pub use recover::Recovered;
 pub use status::Status;
 
+use crate::bugs::failpoint;
 use crate::decisions::availability::Extension;
-use crate::museum::failpoint;
 use crate::primitives::error::RequestError;
 use crate::primitives::types::{MemberId, Ticket, Time};
 pub use crate::protocol::consensus::LogContents;

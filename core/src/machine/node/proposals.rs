@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::museum::failpoint;
+use crate::bugs::failpoint;
 use crate::primitives::types::{MemberId, Term, Ticket, Time};
 use crate::protocol::consensus::{Consensus, Proposal};
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::nanos;
-use crate::museum::failpoint;
+use crate::bugs::failpoint;
 use crate::primitives::types::{Index, Term, Ticket, Time};
 use crate::protocol::consensus::Consensus;
 use crate::protocol::interface::{Config, RequestIds};

@@ -2,8 +2,8 @@
 
 use quorate_proto::raftpb;
 
+use crate::bugs::failpoint;
 use crate::files::checkpoint::MemberRecord;
-use crate::museum::failpoint;
 use crate::primitives::disk::Content;
 use crate::primitives::request_ids;
 use crate::primitives::types::{Index, MemberId};

@@ -18,7 +18,7 @@ use quorate_proto::raftpb;
 use super::checkpoints::{Checkpoints, snapshot_record};
 use super::context::Context;
 use super::repair::lost_state;
-use crate::museum::failpoint;
+use crate::bugs::failpoint;
 use crate::primitives::types::{Index, MemberId, Term, Time};
 use crate::protocol::consensus::convert::sorted;
 use crate::protocol::interface::{InFlight, Output};

@@ -18,7 +18,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::log::entry_bytes;
 use super::{Consensus, conf_change_payload, convert, is_conf_change, send};
-use crate::museum::failpoint;
+use crate::bugs::failpoint;
 use crate::primitives::types::{Index, Time, WriteNumber};
 use crate::protocol::interface::{InFlight, Output, SnapshotRecord, Write};
 

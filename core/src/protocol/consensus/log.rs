@@ -19,7 +19,7 @@ use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 
 use super::{LogContents, convert, is_conf_change};
-use crate::museum::failpoint;
+use crate::bugs::failpoint;
 use crate::protocol::interface::InFlight;
 
 /// The cache of applied entries is emptied after this many Raft ticks (heartbeat intervals) without

@@ -58,8 +58,8 @@ use snapshot::{AcceptedSnapshot, RestoringSnapshot};
 use stalled_appends::StalledAppends;
 use transfer::TransferState;
 
+use crate::bugs::failpoint;
 use crate::decisions::availability::Extension;
-use crate::museum::failpoint;
 use crate::primitives::sizes::Size;
 use crate::primitives::types::{Index, MemberId, Term, Time};
 use crate::protocol::interface::{Config, Output};

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use raft::eraftpb;
 
 use super::{Consensus, conf_change_tag};
-use crate::museum::failpoint;
+use crate::bugs::failpoint;
 use crate::primitives::types::{Index, MemberId, Term};
 
 /// The payload of a log entry to propose.

@@ -12,7 +12,7 @@ use bytes::{BufMut as _, BytesMut};
 use raft::eraftpb::{Message, MessageType};
 
 use super::Consensus;
-use crate::museum::failpoint;
+use crate::bugs::failpoint;
 
 const PREFIX_BYTES: usize = size_of::<u64>();
 

@@ -15,8 +15,8 @@ use raft::ProgressState;
 use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::{COMMITTED_BYTES_PER_STEP_MAX, Consensus, StepOutcome};
+use crate::bugs::failpoint;
 use crate::decisions::availability::Extension;
-use crate::museum::failpoint;
 use crate::primitives::sizes::Size;
 use crate::primitives::types::{MemberId, Time};
 use crate::protocol::interface::Output;

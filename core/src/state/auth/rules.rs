@@ -12,8 +12,8 @@ use quorate_proto::authpb::{Permission, Role, User};
 
 use super::ROOT;
 use super::ranges::{Access, RoleRanges, UserRanges};
+use crate::bugs::failpoint;
 use crate::files::checkpoint::AuthContents;
-use crate::museum::failpoint;
 use crate::primitives::error::RequestError;
 
 /// The user who sent a request, and the auth revision at which the credentials were verified. The

@@ -23,7 +23,7 @@ use super::arena::{Location, NewRow};
 use super::hasher::Hasher;
 use super::state::{CompactionHash, Shared, State};
 use super::store::Store;
-use crate::museum::failpoint;
+use crate::bugs::failpoint;
 use crate::primitives::error::RequestError;
 use crate::primitives::sizes::Size;
 use crate::primitives::sync::SMALL_SIZES;

@@ -17,7 +17,7 @@ use super::record;
 use super::state::State;
 use super::store::Store;
 use super::stored_record::StoredRecord;
-use crate::museum::failpoint;
+use crate::bugs::failpoint;
 use crate::primitives::sizes::Size;
 use crate::primitives::sync::SMALL_SIZES;
 use crate::primitives::types::{LeaseId, Revision};

@@ -11,7 +11,7 @@ use super::batch::Batch;
 use super::events;
 use super::ranges::KeyRange;
 use super::watcher::Source;
-use crate::museum::failpoint;
+use crate::bugs::failpoint;
 use crate::primitives::error::RequestError;
 use crate::primitives::sizes::Size;
 use crate::primitives::sync::SMALL_SIZES;

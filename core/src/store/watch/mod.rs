@@ -54,7 +54,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::internal::errors;
 
-use crate::museum::failpoint;
+use crate::bugs::failpoint;
 use crate::primitives::error::RequestError;
 use crate::primitives::sizes::Size;
 use crate::primitives::splitmix::splitmix64;

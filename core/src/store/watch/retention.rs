@@ -52,7 +52,7 @@ impl Hub {
     /// Runs the periodic check if it is due, and schedules the next one.
     pub(super) fn update_retention(&mut self, now: Time) {
         self.release_if_sent();
-        crate::museum::failpoint!(EventsUnretained => self.release_until(self.revision));
+        crate::bugs::failpoint!(EventsUnretained => self.release_until(self.revision));
         if self.retention.check_at.take_if(|at| *at <= now).is_some() {
             let sent = self.oldest_owed() - 1;
             self.release_until(sent.min(self.revision));

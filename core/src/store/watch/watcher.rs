@@ -8,7 +8,7 @@ use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use super::StreamId;
 use super::backlog::Backlog;
 use super::ranges::KeyRange;
-use crate::museum::failpoint;
+use crate::bugs::failpoint;
 use crate::store::mvcc::{Reach, StoredRow};
 
 /// An internal ID of a watcher. The ID is unique within a `Hub`, which manages all watch streams of

@@ -15,9 +15,10 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
+use quorate_etcd_cli::table::Table;
+
 use crate::benchmarks::kubernetes::Spread;
 use crate::benchmarks::stalls::Stalls;
-use crate::benchmarks::table::Table;
 use crate::error::Context as _;
 use crate::stats::quantile_ms;
 use crate::usage::thread_cpu_seconds;

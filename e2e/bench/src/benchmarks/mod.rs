@@ -15,5 +15,3 @@ mod output;
 pub(crate) mod scaling;
 mod stalls;
 mod threads;
-
-use quorate_etcd_cli::table;

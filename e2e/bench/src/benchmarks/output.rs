@@ -16,7 +16,7 @@ pub(super) type Chart<Row> = fn(&[Row], &Path) -> ChartResult;
 pub(super) trait ReportRow: Serialize + Sized {
     const CHART: Option<Chart<Self>> = None;
 
-    /// Returns a [`Table`](super::table::Table) of the rows as Markdown, with any legend.
+    /// Returns a [`Table`](quorate_etcd_cli::table::Table) of the rows as Markdown, with any legend.
     fn markdown(rows: &[Self]) -> String;
 }
 

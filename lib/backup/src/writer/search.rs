@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 #[cfg(feature = "museum")]
-use quorate_core::internal::bugs::{Bug, planted};
+use quorate_core::bugs::{Bug, is_injected};
 
 use super::origin::OriginLookup;
 use super::seek::PositionLookup;
@@ -136,7 +136,7 @@ impl TimelineSearch {
             let confirmed = context.confirmed;
             let is_confirmed = confirmed.is_some_and(|it| it.monotonic > self.read_at);
             #[cfg(feature = "museum")]
-            let is_confirmed = is_confirmed || planted(Bug::DeposedLeader);
+            let is_confirmed = is_confirmed || is_injected(Bug::DeposedLeader);
             if !is_confirmed {
                 return None;
             }
@@ -399,7 +399,7 @@ fn candidates(heads: &Heads, context: &Context) -> Vec<Candidate> {
         let is_superseded =
             others.any(|it| it.lineage == head.lineage && it.timeline > head.timeline);
         #[cfg(feature = "museum")]
-        let is_superseded = is_superseded && !planted(Bug::SupersededTimeline);
+        let is_superseded = is_superseded && !is_injected(Bug::SupersededTimeline);
         if is_superseded
             || heads.latest(&head.timeline) != Some(head)
             || !may_write_to(heads, &head.timeline, context)

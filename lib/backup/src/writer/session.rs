@@ -17,7 +17,7 @@
 use std::time::Duration;
 
 #[cfg(feature = "museum")]
-use quorate_core::internal::bugs::{Bug, planted};
+use quorate_core::bugs::{Bug, is_injected};
 use quorate_proto::raftpb::Entry;
 
 use super::rotation::Rotation;
@@ -117,7 +117,7 @@ impl Session {
         let mut snapshots = SnapshotScheduler::default();
         let needs_snapshot = head.needs_snapshot;
         #[cfg(feature = "museum")]
-        let needs_snapshot = needs_snapshot && !planted(Bug::AssumedSnapshot);
+        let needs_snapshot = needs_snapshot && !is_injected(Bug::AssumedSnapshot);
         if needs_snapshot {
             snapshots.request(since);
         }

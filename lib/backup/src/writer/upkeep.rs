@@ -13,7 +13,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 #[cfg(feature = "museum")]
-use quorate_core::internal::bugs::{Bug, planted};
+use quorate_core::bugs::{Bug, is_injected};
 
 use super::retention::Retention;
 use super::snapshots::SnapshotScheduler;
@@ -341,7 +341,7 @@ impl Upkeep {
             .0;
         let is_predecessor = |it: &&Summary| {
             #[cfg(feature = "museum")]
-            if planted(Bug::ForeignRetention) {
+            if is_injected(Bug::ForeignRetention) {
                 return it.timeline.path < own_head.timeline;
             }
             it.lineage == own_head.lineage

@@ -15,7 +15,7 @@ mod nodes;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
-use quorate_core::internal::bugs::{Bug, set_injected};
+use quorate_core::bugs::{Bug, set_injected};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;

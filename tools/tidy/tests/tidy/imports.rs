@@ -275,9 +275,9 @@ impl ImportGraph {
         //
         // - `compat` holds aliases for old public names. Other modules re-export these aliases but
         //   never use them.
-        // - `museum` holds the bugs that the simulator can inject. It depends on the modules that
+        // - `bugs` holds the bugs that the simulator can inject. It depends on the modules that
         //   call it, but this cycle is harmless because normal builds omit the bugs.
-        if used != user && !["compat", "museum"].contains(&used) {
+        if used != user && !["compat", "bugs"].contains(&used) {
             self.edges
                 .entry((user.to_owned(), used.to_owned()))
                 .or_insert_with(|| scope.file.to_path_buf());

@@ -10,7 +10,7 @@ const UNLISTED: [&str; 6] = [
     "compat",
     "embed",
     "internal",
-    "museum",
+    "bugs",
     "program",
     "simulated",
 ];
@@ -51,7 +51,7 @@ fn the_layers_of_the_core_use_no_released_path() {
     let sources = crate::root().join("core/src");
     let layers = of("core");
     let is_allowed = |module: &str| {
-        layers.iter().any(|it| it == module) || ["museum", "internal"].contains(&module)
+        layers.iter().any(|it| it == module) || ["bugs", "internal"].contains(&module)
     };
     for file in layers
         .iter()

@@ -21,7 +21,7 @@ use super::job::{DIRECTORY, PARENT, replace_database};
 use super::schema::Contents;
 use super::temporary::{is_received_snapshot, remove_temporary_files};
 use super::{DATABASE, DatabaseError, load_membership, load_with_progress, snap};
-use crate::museum::failpoint;
+use crate::bugs::failpoint;
 use crate::primitives::disk::{
     Content, Disk, DiskError, DiskErrorKind, DiskFile, remove_if_exists, remove_on_error,
     write_synced,

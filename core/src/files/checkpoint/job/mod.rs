@@ -13,7 +13,7 @@
 use super::bolt::{Packing, Written};
 use super::schema::{self, Contents};
 use super::{snap, temporary};
-use crate::museum::failpoint;
+use crate::bugs::failpoint;
 use crate::primitives::disk::{
     Disk, DiskError, DiskErrorKind, DiskFile, remove_if_exists, remove_on_error, write_synced,
 };

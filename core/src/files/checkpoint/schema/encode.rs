@@ -5,9 +5,9 @@ use crc32c::crc32c_append;
 use prost::Message;
 
 use super::{ConfStateJson, Contents, REVISION_SEPARATOR, TOMBSTONE, bucket, name};
+use crate::bugs::failpoint;
 use crate::files::checkpoint::bolt::{Packing, Writer, Written};
 use crate::files::checkpoint::json::to_go_json;
-use crate::museum::failpoint;
 use crate::primitives::disk::{DiskError, DiskFile};
 use crate::primitives::types::Revision;
 use crate::store::mvcc::Row;

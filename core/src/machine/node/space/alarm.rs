@@ -116,7 +116,7 @@ impl Alarm {
         }
         // Only the entry that raises an owned alarm has both IDs. A deactivation never does.
         let is_for_shortage = request.id != 0 && request.header.is_some();
-        crate::museum::failpoint!(AlarmCleared => let is_for_shortage = alarm.action() == AlarmAction::Activate);
+        crate::bugs::failpoint!(AlarmCleared => let is_for_shortage = alarm.action() == AlarmAction::Activate);
         // A shortage does not take over an alarm that already waits for an operator.
         let awaits_operator = !self.is_owned && is_raised(cx);
         self.is_owned = is_for_shortage && !awaits_operator;

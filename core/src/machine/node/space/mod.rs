@@ -319,7 +319,7 @@ impl Node {
         let has_no_allowance = space.status.allowance_bytes == 0 && plan.allowance_bytes == 0;
 
         let is_needed = !peers.has_quorum_storing;
-        crate::museum::failpoint!(NeededAside if is_needed => let is_needed = false);
+        crate::bugs::failpoint!(NeededAside if is_needed => let is_needed = false);
         Facts {
             is_at_limit: space.is_data_at_limit(plan, demand) || is_wal_overdue,
             is_shrinking: awaits_release && cx.state.store.is_compacting(),

@@ -29,10 +29,10 @@ use std::time::Duration;
 pub(crate) use journal::disposable_files;
 pub use journal::{JOURNAL, Journal, OLD_SUFFIX, old_files, remove_old_files};
 
+use crate::bugs::failpoint;
 use crate::files::wal::{self, Metadata};
 use crate::machine::replica::{self, OpenError, Opened, Replica};
 use crate::maintenance::lifecycle::may_delete_old_files;
-use crate::museum::failpoint;
 use crate::primitives::disk::Disk;
 use crate::primitives::repair::{
     Cause, ListedMember, PeerState, RejoinRequest, Verdict, is_rejoining_voter, rejoining_voter_id,

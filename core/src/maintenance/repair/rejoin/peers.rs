@@ -1,6 +1,6 @@
 //! The peers of a member that waits for a place in a cluster, and what it knows about them.
 
-use crate::museum::failpoint;
+use crate::bugs::failpoint;
 use crate::primitives::repair::{ListedMember, PeerState, RunningPeer};
 
 /// Peers can announce further peers, so their number needs a limit. No real cluster is near it.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
-use crate::museum::failpoint;
+use crate::bugs::failpoint;
 use crate::primitives::error::RequestError;
 use crate::primitives::repair::FileDamage;
 use crate::primitives::types::{LeaseId, Revision};

@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
 
 use super::operations::{Progress, ResponseMode, Step, check_put, put_in_txn};
-use crate::museum::failpoint;
+use crate::bugs::failpoint;
 use crate::primitives::error::RequestError;
 use crate::store::lease::Lessor;
 use crate::store::mvcc::{Budget, Store, WriteTxn, header};

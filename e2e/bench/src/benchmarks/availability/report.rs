@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use quorate_etcd_cli::table::Table;
+
 use super::preset::Preset;
 use crate::benchmarks::claims::Claim;
 use crate::benchmarks::output::{Chart, ChartResult, ReportRow};
-use crate::benchmarks::table::Table;
 use crate::stats::median;
 
 pub(super) const OURS: &str = "Quorate";

@@ -15,9 +15,10 @@ use clap::Args;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
+use quorate_etcd_cli::table::Table;
+
 use super::load::Load;
 use super::workload::Workload;
-use crate::benchmarks::table::Table;
 use crate::benchmarks::threads::{concurrently, in_parallel};
 use crate::error::Context as _;
 use crate::flags::{Binaries, positive};

@@ -5,9 +5,10 @@ use std::path::Path;
 
 use plotters::prelude::*;
 
+use quorate_etcd_cli::table::Table;
+
 use super::Figures;
 use crate::benchmarks::output::{Chart, ChartResult, ReportRow};
-use crate::benchmarks::table::Table;
 use crate::stats::median;
 
 /// One row of the results table: a quantity measured on Quorate (`ours`) and on etcd. `what` is the

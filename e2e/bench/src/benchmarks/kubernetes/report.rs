@@ -1,9 +1,10 @@
 //! Formats the results of the `kubernetes` benchmark as medians and ranges, and compares them with
 //! targets and bounds.
 
+use quorate_etcd_cli::table::Table;
+
 use crate::benchmarks::claims::Claim;
 use crate::benchmarks::output::ReportRow;
-use crate::benchmarks::table::Table;
 
 /// A quantity that a workload measures, and Quorate's target for it.
 #[derive(Clone, Copy)]

@@ -5,9 +5,10 @@ use std::path::Path;
 use plotters::coord::Shift;
 use plotters::prelude::*;
 
+use quorate_etcd_cli::table::Table;
+
 use super::{Delay, Figures, Point};
 use crate::benchmarks::output::{Chart, ChartResult, ReportRow};
-use crate::benchmarks::table::Table;
 
 /// Each server's name and two colors, because a chart panel plots up to two lines per server.
 const SERVERS: [(&str, [RGBColor; 2]); 2] = [

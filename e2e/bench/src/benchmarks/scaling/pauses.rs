@@ -10,11 +10,12 @@ use std::time::Duration;
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 
+use quorate_etcd_cli::table::Table;
+
 use super::SERVER_FLAGS;
 use super::cases::{Dataset, MAINTENANCE};
 use super::fixture::Fixture;
 use super::meter::Measurement;
-use crate::benchmarks::table::Table;
 use crate::error::Context as _;
 use crate::flags::Binaries;
 use crate::server::Server;

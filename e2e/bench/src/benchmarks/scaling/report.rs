@@ -2,11 +2,12 @@
 
 use serde::Serialize;
 
+use quorate_etcd_cli::table::Table;
+
 use super::SIZE_FACTOR;
 use super::cases::{Case, Growth};
 use super::meter::{Failure, Measurement};
 use crate::benchmarks::output::ReportRow;
-use crate::benchmarks::table::Table;
 use crate::stats::median;
 
 /// The error of any CPU time, which includes the server's timers and idle work.

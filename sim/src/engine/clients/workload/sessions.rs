@@ -13,7 +13,7 @@
 
 use bytes::Bytes;
 #[cfg(feature = "museum")]
-use quorate_core::internal::bugs::{Bug, strikes};
+use quorate_core::bugs::{Bug, triggers};
 use quorate_core::internal::interface::Response;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::TargetUnion;
@@ -243,7 +243,7 @@ impl Session {
         match self.state {
             SessionState::Waiting { create_revision } if response.kvs.is_empty() => {
                 #[cfg(feature = "museum")]
-                if strikes(Bug::LockUnconfirmed) {
+                if triggers(Bug::LockUnconfirmed) {
                     return self.on_acquired(now_ns, create_revision, revision, stream);
                 }
                 self.state = SessionState::Confirming { create_revision };

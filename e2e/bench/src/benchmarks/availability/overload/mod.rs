@@ -13,13 +13,14 @@ use serde::Serialize;
 
 pub(super) use self::noise::Overload;
 use self::trial::Figures;
+use quorate_etcd_cli::table::Table;
+
 use super::Options;
 use super::cluster::Setup;
 use super::preset::Preset;
 use super::report::{Bar, OURS, draw_bars};
 use crate::benchmarks::claims::{Claim, print_verdicts};
 use crate::benchmarks::output::{Chart, ChartResult, ReportRow, write_report};
-use crate::benchmarks::table::Table;
 use crate::benchmarks::threads::in_parallel;
 use crate::error::Context as _;
 use crate::stats::median;

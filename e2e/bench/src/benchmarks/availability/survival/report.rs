@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_etcd_cli::table::Table;
+
 use super::matrix::{Cell, Losses, Outcome, Role, Row, Verdict};
 use crate::benchmarks::output::ReportRow;
-use crate::benchmarks::table::Table;
 
 const SECTIONS: [(Verdict, &str); 4] = [
     (Verdict::Worse, "Worse on Quorate"),

@@ -2,7 +2,7 @@
 //! the shrinker, which minimizes failing runs automatically. For each bug, the event count of the
 //! minimized run is compared with the event count of the scenario.
 
-use quorate_core::museum::Bug;
+use quorate_core::bugs::Bug;
 
 use crate::engine::run::run_scenario;
 use crate::scenario::Scenario;
@@ -28,7 +28,7 @@ pub(super) fn events(bug: Bug) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_core::museum::set_injected;
+    use quorate_core::bugs::set_injected;
 
     #[test]
     fn reference_scenarios_fail_only_with_their_bug() {

@@ -24,16 +24,16 @@ thread_local! {
 
 /// Returns whether `bug` is injected on this thread. [`with_trigger_limit`] can limit how often a
 /// bug takes effect, and this function returns `false` once that limit is reached. Unlike a call to
-/// [`strikes`], a call to this function does not count toward the limit.
-pub fn planted(bug: Bug) -> bool {
+/// [`triggers`], a call to this function does not count toward the limit.
+pub fn is_injected(bug: Bug) -> bool {
     INJECTED.get() & bit(bug) != 0 && TRIGGERS_LEFT.get() > 0
 }
 
 /// Returns whether the injected `bug` should take effect now on this thread. Each `true` result
 /// counts toward the limit set by [`with_trigger_limit`], so call this function only where the bug
 /// would really change behavior.
-pub fn strikes(bug: Bug) -> bool {
-    let takes_effect = planted(bug);
+pub fn triggers(bug: Bug) -> bool {
+    let takes_effect = is_injected(bug);
     if takes_effect {
         TRIGGER_EVENTS.with_borrow_mut(|events| {
             if let Some(events) = events {
@@ -91,7 +91,7 @@ mod tests {
     #[expect(clippy::disallowed_methods, reason = "the test is about threads")]
     fn injected_bug_is_thread_local() {
         set_injected(Bug::OldId, true);
-        assert!(planted(Bug::OldId) && !planted(Bug::VoteUnsynced));
+        assert!(is_injected(Bug::OldId) && !is_injected(Bug::VoteUnsynced));
         assert_eq!(
             std::thread::spawn(|| injected().next()).join().unwrap(),
             None
@@ -107,9 +107,9 @@ mod tests {
         let run = || {
             let events = (1..=4).filter(|event| {
                 on_event(*event);
-                strikes(bug)
+                triggers(bug)
             });
-            (events.count(), planted(bug))
+            (events.count(), is_injected(bug))
         };
         assert_eq!(with_trigger_limit(2, run), ((2, false), vec![1, 2]));
         assert_eq!(with_trigger_limit(usize::MAX, run).0, (4, true));

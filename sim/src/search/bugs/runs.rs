@@ -1,6 +1,6 @@
 //! The runs in which the simulator looks for each injected bug.
 
-use quorate_core::museum::Bug;
+use quorate_core::bugs::Bug;
 
 use crate::case::options::{Case, Suite};
 use crate::scenario::{self, Scenario, ScenarioError};

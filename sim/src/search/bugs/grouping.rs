@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::museum::Bug;
+use quorate_core::bugs::Bug;
 
 use super::{BugTarget, parallel_for_each};
 use crate::search::cause::{Group, Origin, group};

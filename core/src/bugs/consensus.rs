@@ -6,7 +6,7 @@ use raft::eraftpb::{self, MessageType};
 use raft::{RawNode, ReadOnlyOption, ReadState, StateRole};
 
 use super::registry::Bug;
-use super::switch::{planted, strikes};
+use super::switch::{is_injected, triggers};
 use crate::protocol::consensus::log::Log;
 use crate::protocol::consensus::{conf_change_payload, convert, is_conf_change};
 
@@ -32,7 +32,7 @@ fn vote_by_length(raft: &Raft, mut message: eraftpb::Message) -> eraftpb::Messag
     let (last_index, last_term) = (log.last_index(), log.last_term());
     let is_up_to_date = (message.log_term, message.index) >= (last_term, last_index);
     let is_long_enough = (message.index, message.log_term) >= (last_index, last_term);
-    if is_long_enough != is_up_to_date && strikes(Bug::VoteByLengthFirst) {
+    if is_long_enough != is_up_to_date && triggers(Bug::VoteByLengthFirst) {
         message.log_term = if is_long_enough { last_term + 1 } else { 0 };
     }
     message
@@ -42,7 +42,7 @@ fn vote_by_length(raft: &Raft, mut message: eraftpb::Message) -> eraftpb::Messag
 /// confirm leadership with a quorum.
 fn read_by_lease(raft: &mut Raft) {
     let needs_quorum = raft.state == StateRole::Leader && !raft.prs().is_singleton();
-    raft.read_only.option = match needs_quorum && strikes(Bug::ReadByLease) {
+    raft.read_only.option = match needs_quorum && triggers(Bug::ReadByLease) {
         true => ReadOnlyOption::LeaseBased,
         false => ReadOnlyOption::Safe,
     };
@@ -54,7 +54,7 @@ pub(crate) fn allow_overlapping_change(raft: &mut Raft, proposed: &[eraftpb::Ent
     let is_second = raft.state == StateRole::Leader
         && raft.has_pending_conf()
         && proposed.iter().any(is_conf_change);
-    if is_second && strikes(Bug::ChangeBeforeCommit) {
+    if is_second && triggers(Bug::ChangeBeforeCommit) {
         raft.pending_conf_index = 0;
     }
 }
@@ -65,7 +65,7 @@ pub(crate) fn allow_overlapping_change(raft: &mut Raft, proposed: &[eraftpb::Ent
 pub(crate) fn skip_read_confirmation(raft: &mut Raft, context: &[u8]) {
     read_by_lease(raft);
     let is_new = raft.state == StateRole::Leader && !raft.commit_to_current_term();
-    if is_new && strikes(Bug::ReadBeforeFirstCommit) {
+    if is_new && triggers(Bug::ReadBeforeFirstCommit) {
         let index = raft.raft_log.committed;
         raft.read_states.push(ReadState {
             index,
@@ -85,7 +85,7 @@ pub(crate) fn commit_early(raft: &mut Raft) {
         Bug::CommitIndexUnsorted,
         Bug::NewVoterNotCounted,
     ];
-    let Some(bug) = bugs.into_iter().find(|bug| planted(*bug)) else {
+    let Some(bug) = bugs.into_iter().find(|bug| is_injected(*bug)) else {
         return;
     };
     let mut matched = matched_by_id(raft);
@@ -102,7 +102,7 @@ pub(crate) fn commit_early(raft: &mut Raft) {
     };
     let is_current_term = raft.raft_log.term(bad_commit) == Ok(raft.term);
     let is_committable = is_current_term || bug == Bug::EarlierTermsCommitted;
-    if bad_commit > raft.raft_log.committed && is_committable && strikes(bug) {
+    if bad_commit > raft.raft_log.committed && is_committable && triggers(bug) {
         raft.raft_log.commit_to(bad_commit);
     }
 }
@@ -122,7 +122,7 @@ fn matched_by_id(raft: &Raft) -> Vec<u64> {
 /// before they are committed.
 pub(crate) fn apply_changes_at_append(raw: &mut RawNode<Log>, entries: &[eraftpb::Entry]) {
     let is_change =
-        |entry: &&eraftpb::Entry| is_conf_change(entry) && strikes(Bug::ConfigurationAtAppend);
+        |entry: &&eraftpb::Entry| is_conf_change(entry) && triggers(Bug::ConfigurationAtAppend);
     for entry in entries.iter().filter(is_change) {
         let change: Option<raftpb::ConfChange> =
             quorate_proto::decode(conf_change_payload(entry)).ok();
@@ -143,5 +143,5 @@ pub(crate) fn with_live_members(
     let mut checkpoint = checkpoint.clone()?;
     let differs = checkpoint.get_metadata().get_conf_state() != members;
     checkpoint.mut_metadata().set_conf_state(members.clone());
-    (differs && strikes(Bug::SnapshotWithLiveMembers)).then_some(Ok(checkpoint))
+    (differs && triggers(Bug::SnapshotWithLiveMembers)).then_some(Ok(checkpoint))
 }

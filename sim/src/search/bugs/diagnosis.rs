@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_core::museum::{Bug, set_injected, with_trigger_limit};
+use quorate_core::bugs::{Bug, set_injected, with_trigger_limit};
 
 use super::required_faults::match_requirements;
 use super::{BugTarget, Detection, written};

@@ -1,7 +1,7 @@
 //! The source file that each injected bug changes. This is the ground truth for testing whether a
 //! report names the right module.
 
-use quorate_core::museum::Bug;
+use quorate_core::bugs::Bug;
 
 use crate::search::cause::Attribution;
 

@@ -30,10 +30,11 @@ pub(crate) mod watch;
 
 pub(crate) use failpoint::failpoint;
 #[cfg(feature = "museum")]
-pub use mutants::{Effect, plant_mutant, planted_mutant, survey};
+pub use mutants::{Effect, enable_mutant, is_mutant_enabled, survey};
 #[cfg(feature = "museum")]
 pub use registry::Bug;
 #[cfg(feature = "museum")]
 pub use switch::{
-    injected, on_event, planted, set_injected, share_with_new_threads, strikes, with_trigger_limit,
+    injected, is_injected, on_event, set_injected, share_with_new_threads, triggers,
+    with_trigger_limit,
 };

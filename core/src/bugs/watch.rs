@@ -2,7 +2,7 @@
 //! long to write inline in a `failpoint!` macro.
 
 use super::registry::Bug;
-use super::switch::strikes;
+use super::switch::triggers;
 use crate::store::mvcc::View;
 use crate::store::watch::{Hub, NO_WATCH, StreamId, watch_response};
 
@@ -20,12 +20,12 @@ pub(crate) fn mishandle_snapshot(hub: &mut Hub) {
             continue;
         }
         let first = watcher.first_revision;
-        if first <= hub.revision && strikes(Bug::WatchBeginsAgain) {
+        if first <= hub.revision && triggers(Bug::WatchBeginsAgain) {
             hub.fall_behind(key, first);
             hub.queue(key);
-        } else if first > hub.revision + 1 && strikes(Bug::FutureWatchLowered) {
+        } else if first > hub.revision + 1 && triggers(Bug::FutureWatchLowered) {
             watcher.first_revision = hub.revision + 1;
-        } else if strikes(Bug::WatchUnindexed) {
+        } else if triggers(Bug::WatchUnindexed) {
             hub.index.remove(&watcher.keys, key);
         }
     }
@@ -34,7 +34,7 @@ pub(crate) fn mishandle_snapshot(hub: &mut Hub) {
 /// If the bug `ProgressBeforeEvents` is injected, sends a progress notification for the store's
 /// current revision. The notification overtakes the events that are still queued on the stream.
 pub(crate) fn send_early_progress(hub: &mut Hub, id: StreamId, view: &View) {
-    if strikes(Bug::ProgressBeforeEvents) {
+    if triggers(Bug::ProgressBeforeEvents) {
         let progress = watch_response(NO_WATCH, view.revision().0);
         hub.stream_mut(id).fragments.push_back(progress);
         hub.mark_ready(id);

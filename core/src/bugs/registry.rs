@@ -1,5 +1,5 @@
 //! The registry of all bugs that the simulator can inject. The simulator does not compile until a
-//! new bug also has runs that find it, in `sim/src/search/museum/runs.rs`.
+//! new bug also has runs that find it, in `sim/src/search/bugs/runs.rs`.
 
 /// Declares the bugs. A row has the variant, the ID on the command line, the original bug report
 /// if the bug comes from another system, and the faulty behavior.

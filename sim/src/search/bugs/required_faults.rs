@@ -1,7 +1,7 @@
 //! The faults that each injected bug requires to cause a failure. This is the ground truth for
 //! testing cause analysis.
 
-use quorate_core::museum::Bug;
+use quorate_core::bugs::Bug;
 
 use crate::engine::world::StepKind;
 

@@ -18,29 +18,29 @@
 #[cfg(feature = "museum")]
 macro_rules! failpoint {
     (hook $($call:tt)+) => {
-        $crate::museum::$($call)+;
+        $crate::bugs::$($call)+;
     };
     (let $name:ident = hook $($call:tt)+) => {
-        let $name = $crate::museum::$($call)+;
+        let $name = $crate::bugs::$($call)+;
     };
     (return hook $($call:tt)+) => {
-        if let Some(result) = $crate::museum::$($call)+ {
+        if let Some(result) = $crate::bugs::$($call)+ {
             return result;
         }
     };
     (uncounted $bug:ident => $action:expr) => {
-        if $crate::museum::planted($crate::museum::Bug::$bug) {
+        if $crate::bugs::is_injected($crate::bugs::Bug::$bug) {
             $action;
         }
     };
     ($bug:ident $(if $condition:expr)? => let $name:ident = $value:expr) => {
-        let $name = match $($condition &&)? $crate::museum::strikes($crate::museum::Bug::$bug) {
+        let $name = match $($condition &&)? $crate::bugs::triggers($crate::bugs::Bug::$bug) {
             true => $value,
             false => $name,
         };
     };
     ($bug:ident $(if $condition:expr)? => $action:expr) => {
-        if $($condition &&)? $crate::museum::strikes($crate::museum::Bug::$bug) {
+        if $($condition &&)? $crate::bugs::triggers($crate::bugs::Bug::$bug) {
             $action;
         }
     };

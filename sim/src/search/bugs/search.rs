@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_core::museum::Bug;
+use quorate_core::bugs::Bug;
 
 use super::Runs;
 use crate::case::options::Case;

@@ -3,9 +3,9 @@
 
 use std::path::PathBuf;
 
-use quorate_core::museum::{self, Bug};
+use quorate_core::bugs::{self, Bug};
 use quorate_etcd_cli::table::Table;
-use quorate_sim::internal::museum::{BugTarget, Detection, Search, SearchResult, site};
+use quorate_sim::internal::bugs::{BugTarget, Detection, Search, SearchResult, site};
 use serde_json::json;
 
 use super::arguments::cores;
@@ -236,13 +236,13 @@ pub(super) fn parse_bug(name: &str) -> Result<Bug, String> {
 /// Injects `selected` into every run of this process.
 pub(super) fn inject(selected: &[Bug]) {
     for bug in selected {
-        museum::set_injected(*bug, true);
+        bugs::set_injected(*bug, true);
     }
-    museum::share_with_new_threads();
+    bugs::share_with_new_threads();
 }
 
 /// Returns the arguments that inject the same bugs again, each with a leading space.
 pub(super) fn bug_arguments() -> String {
-    let arguments = museum::injected().map(|bug| format!(" --inject-bug {}", bug.id()));
+    let arguments = bugs::injected().map(|bug| format!(" --inject-bug {}", bug.id()));
     arguments.collect()
 }

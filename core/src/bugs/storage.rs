@@ -2,7 +2,7 @@
 //! MVCC store and the code that applies Raft entries.
 
 use super::registry::Bug;
-use super::switch::strikes;
+use super::switch::triggers;
 use crate::files::wal::log::EntryIndex;
 use crate::files::wal::segment::Segment;
 use crate::primitives::disk::{DiskError, DiskFile};
@@ -22,7 +22,7 @@ pub(crate) fn rewrite_tail(
     let mut positions = log.spans_from(first).iter().map(|span| span.position);
     let last = positions.rfind(|it| it.sequence == segment.sequence && it.offset < segment.length);
     if let Some(last) = last
-        && strikes(Bug::SuffixDeletedFirst)
+        && triggers(Bug::SuffixDeletedFirst)
     {
         let file = &mut segment.file;
         let tail = file.read()?[last.offset as usize..segment.length as usize].to_vec();
@@ -40,7 +40,7 @@ pub(crate) fn skip_ranges(mut branch: Branch<'_>, mode: ResponseMode) -> Branch<
     let is_range = |operation: &Operation| matches!(operation, Operation::Range(_));
     if mode == ResponseMode::Unwanted
         && branch.operations.iter().any(is_range)
-        && strikes(Bug::RangesCheckedByOneMember)
+        && triggers(Bug::RangesCheckedByOneMember)
     {
         branch.operations.retain(|operation| !is_range(operation));
     }
@@ -59,7 +59,7 @@ pub(crate) struct LostIndex(bool);
 
 impl LostIndex {
     pub(crate) fn after(compaction: Option<Revision>) -> Self {
-        Self(compaction.is_some() && strikes(Bug::LoneDeletionUnindexed))
+        Self(compaction.is_some() && triggers(Bug::LoneDeletionUnindexed))
     }
 
     pub(crate) fn forget(self, finished: Option<Revision>) -> Option<Revision> {

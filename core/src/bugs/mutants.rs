@@ -44,7 +44,7 @@ pub enum Effect {
 /// records the result of `differs`, which reports whether the mutated code would give a different
 /// result than the original.
 #[inline]
-pub fn planted_mutant(number: u32, differs: impl FnOnce() -> bool) -> bool {
+pub fn is_mutant_enabled(number: u32, differs: impl FnOnce() -> bool) -> bool {
     let active = MUTANT.get();
     if active == SURVEY {
         record_effect(number, differs);
@@ -54,7 +54,7 @@ pub fn planted_mutant(number: u32, differs: impl FnOnce() -> bool) -> bool {
 
 /// Enables mutant `number` on this thread and on all threads started later. A mutant is a
 /// deliberate code change for mutation testing.
-pub fn plant_mutant(number: u32) {
+pub fn enable_mutant(number: u32) {
     DEFAULT_MUTANT.store(number, Ordering::Relaxed);
     MUTANT.set(number);
 }
@@ -107,11 +107,11 @@ mod tests {
     #[test]
     fn survey_records_effects_without_enabling_mutants() {
         let (is_on, effects) = survey(|| {
-            let never = planted_mutant(1, || false)
-                || planted_mutant(3, || {
+            let never = is_mutant_enabled(1, || false)
+                || is_mutant_enabled(3, || {
                     panic!("a panic in `differs` counts as a different result")
                 });
-            never || planted_mutant(2, || true) || planted_mutant(2, || false)
+            never || is_mutant_enabled(2, || true) || is_mutant_enabled(2, || false)
         });
         assert!(!is_on);
         let expected = [
@@ -123,8 +123,8 @@ mod tests {
         assert_eq!(effects, expected);
         MUTANT.set(2);
         assert!(
-            planted_mutant(2, || unreachable!("differs is only called during a survey"))
-                && !planted_mutant(1, || true)
+            is_mutant_enabled(2, || unreachable!("differs is only called during a survey"))
+                && !is_mutant_enabled(1, || true)
         );
     }
 }

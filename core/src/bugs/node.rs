@@ -1,14 +1,14 @@
 //! Injected bugs in the node's recovery and reads.
 
 use super::registry::Bug;
-use super::switch::strikes;
+use super::switch::triggers;
 use crate::machine::node::LogContents;
 use crate::machine::node::reads::ReadRound;
 use crate::primitives::types::{Term, Time};
 
 /// If `VoteForgotten` is injected, drops the term and vote that were recovered from the WAL.
 pub(crate) fn forget_vote(mut log: LogContents) -> LogContents {
-    if log.hard_state.term != 0 && strikes(Bug::VoteForgotten) {
+    if log.hard_state.term != 0 && triggers(Bug::VoteForgotten) {
         log.hard_state.term = 0;
         log.hard_state.vote = 0;
     }
@@ -23,7 +23,7 @@ pub(crate) fn retry_with_old_context(
     now: Time,
     term: Term,
 ) -> Option<[u8; 8]> {
-    let round = newest.filter(|_| strikes(Bug::ReadContextUsedAgain))?;
+    let round = newest.filter(|_| triggers(Bug::ReadContextUsedAgain))?;
     round.started_at = now;
     round.term = term;
     Some(round.context)
