@@ -15,4 +15,4 @@ features=quorate-sim/museum,quorate-sim-threads/interleave
 "${lint[@]}" --test 'slow_*' --test simulations --features "$features" -- -D warnings
 # A test target selects the same features of the dependencies as above.
 MADSIM_WRAPPER=1 RUSTC_WRAPPER=$PWD/ci/lints/clippy.sh \
-    "${lint[@]}" --bin quorate-sim-shell --bin quorate-sim --test tidy -- -D warnings
+    "${lint[@]}" --bin quorate-sim-server --bin quorate-sim --test tidy -- -D warnings

@@ -35,7 +35,6 @@
 #![forbid(unsafe_code)]
 
 mod case;
-pub mod check;
 pub mod embedded;
 mod engine;
 mod oracle;
@@ -48,9 +47,9 @@ mod search;
 #[doc(hidden)]
 pub use self::case::points;
 pub use self::case::{load, options, plan};
-pub use self::engine::run;
 #[doc(hidden)]
 pub use self::engine::world;
+pub use self::engine::{check, run};
 pub use self::oracle::history;
 #[doc(hidden)]
 pub use self::oracle::model;
@@ -93,8 +92,8 @@ pub use self::search::shrink;
 #[cfg_attr(doc, doc(hidden, alias = "unstable"))]
 pub mod internal {
     pub use crate::case::{deployment, options, plan};
-    pub use crate::check::outcome::{Checked, Diagnosis};
-    pub use crate::check::symptoms::Symptom;
+    pub use crate::engine::check::outcome::{Checked, Diagnosis};
+    pub use crate::engine::check::symptoms::Symptom;
     pub use crate::engine::clients::workload::generator;
     pub use crate::engine::run;
     pub use crate::report::{comparison, page};

@@ -17,7 +17,7 @@ use crate::run_list::RunList;
 
 #[derive(Parser)]
 #[command(
-    name = "quorate-sim-shell",
+    name = "quorate-sim-server",
     about = "Simulate complete Quorate servers, including their async and gRPC code, on madsim"
 )]
 struct Arguments {

@@ -34,7 +34,7 @@ const SAFETY_MAX: Duration = Duration::from_secs(400);
 /// Returns the options and the features for one seed of `scenario`, or the reason why that seed
 /// cannot run on madsim.
 pub(crate) fn translate(scenario: &Scenario, seed: u64) -> Result<(Options, Features), String> {
-    if let Some(reason) = &scenario.skipped_in_shell {
+    if let Some(reason) = &scenario.skipped_in_server_tier {
         return Err(reason.clone());
     }
     let Case {

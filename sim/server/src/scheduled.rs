@@ -168,7 +168,7 @@ fn inject_momentary(
             let sector = disk.rot(|path| match target {
                 RotTarget::Anywhere => true,
                 RotTarget::Log => path.ends_with(".wal"),
-                RotTarget::Image => path == quorate_core::checkpoint::DATABASE,
+                RotTarget::Checkpoint => path == quorate_core::checkpoint::DATABASE,
             });
             world::note(|| format!("bit rot in {sector:?}"));
         }

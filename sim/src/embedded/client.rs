@@ -17,7 +17,7 @@ use quorate_proto::mvccpb::{Event, KeyValue};
 
 use super::channel::{Channel, Shared, next_number};
 use super::membership::is_membership_rejection;
-use crate::check::linearizability::is_apply_error;
+use crate::engine::check::linearizability::is_apply_error;
 use crate::engine::clients::application::{Call, Message, call};
 use crate::runtime::record::{EventKind, EventLocation};
 

@@ -13,7 +13,7 @@ use std::panic::resume_unwind;
 use quorate_sim_search::Minimized;
 
 use super::case::Case;
-use crate::check::{Checked, Violation};
+use crate::engine::check::{Checked, Violation};
 use crate::engine::run::{ASSERTED, Failure, with_panic_capture};
 use crate::engine::world::World;
 use crate::runtime::budget;

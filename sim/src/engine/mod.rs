@@ -12,14 +12,12 @@
 //! | `operator` | Membership changes, and the handling of alarms |
 //! | `backup` | Automatic backups and their object store |
 //! | `recovery` | Offline tools, on copies of the disks |
-//! | `checks` | The calls to the safety and timeliness checkers in [`crate::check`] |
-//! | `liveness` | The checks of progress during and after faults |
+//! | `check` | The checkers of safety, timeliness and liveness |
 
 mod backup;
-mod checks;
+pub mod check;
 pub(crate) mod clients;
 mod faults;
-mod liveness;
 pub(crate) mod machine;
 mod members;
 mod operator;

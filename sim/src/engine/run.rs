@@ -11,10 +11,10 @@ use std::sync::Once;
 use quorate_sim_search::output::printable;
 
 use crate::case::options::{Case, Options};
-use crate::check::outcome::Diagnosis;
-use crate::check::source_hints::Hint;
-use crate::check::symptoms::Symptom;
-use crate::check::{Facts, Property, Violation};
+use crate::engine::check::outcome::Diagnosis;
+use crate::engine::check::source_hints::Hint;
+use crate::engine::check::symptoms::Symptom;
+use crate::engine::check::{Facts, Property, Violation};
 use crate::engine::world::{Feedback, World};
 use crate::runtime::budget;
 use crate::runtime::decisions;

@@ -170,7 +170,7 @@ impl FaultSpec {
 
 pub(super) const ROT_TARGETS: &[(&str, RotTarget)] = &[
     ("log", RotTarget::Log),
-    ("image", RotTarget::Image),
+    ("image", RotTarget::Checkpoint),
     ("anywhere", RotTarget::Anywhere),
 ];
 pub(super) const ALTERATIONS: &[(&str, Alteration)] = &[

@@ -79,7 +79,7 @@ pub struct Scenario {
     pub skipped_in_simulation: Option<String>,
     /// If set, `cargo sim-server` skips this scenario, and the string gives the reason.
     /// `cargo sim-server` simulates the whole server.
-    pub skipped_in_shell: Option<String>,
+    pub skipped_in_server_tier: Option<String>,
     /// The seed to run unless the command line specifies seeds.
     pub seed: Option<u64>,
     /// The coverage that the scenario requires: properties to check, situations to reach and faults
@@ -153,11 +153,11 @@ impl Scenario {
         let bounds = bounds.unwrap_or_default();
         check_traffic(&root, &settings, &bounds)?;
         let expectations = Expectations::read(expect, kinds)?;
-        let (mut simulation, mut shell) = (None, None);
+        let (mut simulation, mut server_tier) = (None, None);
         if let Some(mut skip) = root.table("skip")? {
             let reason = |value: Value<'_>| value.text("a reason").map(str::to_owned);
             simulation = skip.take("simulation").map(reason).transpose()?;
-            shell = skip.take("shell").map(reason).transpose()?;
+            server_tier = skip.take("shell").map(reason).transpose()?;
             skip.finish()?;
         }
         let no_load = root
@@ -172,7 +172,7 @@ impl Scenario {
             file: source.file.to_owned(),
             about: first_comment(source.text),
             skipped_in_simulation: simulation,
-            skipped_in_shell: shell,
+            skipped_in_server_tier: server_tier,
             seed,
             random_sources: sources.unwrap_or(RandomSources::ALL),
             expectations,

@@ -197,7 +197,7 @@ fn workload() -> Load {
 /// The caller runs a series of simulations, and numbers them with `point`. That number determines
 /// which members and files are corrupted, and when.
 fn bit_rot_plan(point: u64) -> Vec<Fault> {
-    let rot_targets = [RotTarget::Log, RotTarget::Image, RotTarget::Anywhere];
+    let rot_targets = [RotTarget::Log, RotTarget::Checkpoint, RotTarget::Anywhere];
     let at_ns = SECOND + point * 37 % 400 * SECOND / 100;
     let fault = |id: &str, action, target, at_ns| Fault {
         id: id.to_owned(),

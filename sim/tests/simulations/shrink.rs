@@ -114,7 +114,7 @@ fn failures_are_grouped_by_bug() {
 fn latent_damage_is_traced_to_the_step_that_caused_it() {
     catch_panics();
     let searches = bug_searches(&["B17", "B23"]);
-    for (search, step_kind) in searches.iter().zip([StepKind::Sync, StepKind::Image]) {
+    for (search, step_kind) in searches.iter().zip([StepKind::Sync, StepKind::Checkpoint]) {
         let latent = (0..100).find_map(|seed| {
             let origin = search.with_bug(|| Origin::find(&search.sample(seed)))?;
             origin.is_latent.then(|| (search.sample(seed), origin))

@@ -13,8 +13,8 @@ const BOOTSTRAP_NS: u64 = 1_300 * MILLISECOND;
 
 /// The damage that any run can have, each kind repeated according to its weight.
 pub(super) const DAMAGE: [Action; 15] = [
-    Action::Rot(RotTarget::Image),
-    Action::Rot(RotTarget::Image),
+    Action::Rot(RotTarget::Checkpoint),
+    Action::Rot(RotTarget::Checkpoint),
     Action::Rot(RotTarget::Log),
     Action::LostWrite,
     Action::MisdirectedWrite,
@@ -49,7 +49,7 @@ const INTERRUPTIONS: [(Action, Target); 10] = [
     (Action::WipeDisk, Target::Any),
     (Action::WipeDisk, Target::Follower),
     (Action::PowerLoss, Target::Leader),
-    (Action::Rot(RotTarget::Image), Target::Leader),
+    (Action::Rot(RotTarget::Checkpoint), Target::Leader),
     (ISOLATE, Target::Leader),
 ];
 

@@ -6,9 +6,9 @@ use quorate_backup::{Catalog, Kind, Marker, Moment, Object, Segment};
 
 use super::site::{Site, wall_clock};
 use super::store::{Change, Host};
-use crate::check::outcome::{Checked, OrViolation, violation};
-use crate::check::restored::expect_equal;
-use crate::check::symptoms::Symptom;
+use crate::engine::check::outcome::{Checked, OrViolation, violation};
+use crate::engine::check::restored::expect_equal;
+use crate::engine::check::symptoms::Symptom;
 
 /// `skew_ms` is the largest error that any wall clock has had.
 pub(super) fn check(sites: &[Site], host: Host, change: &Change, skew_ms: u64) -> Checked {

@@ -7,7 +7,7 @@ use super::site::Command;
 use super::state::Backups;
 use super::writes::{put, sample_write};
 use crate::case::plan::Action;
-use crate::check::outcome::Checked;
+use crate::engine::check::outcome::Checked;
 use crate::runtime::random::Stream;
 
 /// The time that the server allows for the final upload.

@@ -14,9 +14,9 @@ use super::safety;
 use super::site::{Site, wall_clock};
 use super::state::Backups;
 use super::store::DELAY_MAX_MS;
-use crate::check::outcome::{Checked, violation};
-use crate::check::symptoms::Symptom;
 use crate::engine::backup::writes::put;
+use crate::engine::check::outcome::{Checked, violation};
+use crate::engine::check::symptoms::Symptom;
 
 const POLL_INTERVAL_MS: u64 = 2_500;
 /// Longer than a writer takes to upload a write, so that the backup is complete at some polls.

@@ -6,8 +6,8 @@ use quorate_backup::{Catalog, Kind, RestoreError, RestorePoint};
 use super::restore::Listing;
 use super::state::Backups;
 use super::store::Store;
-use crate::check::exemptions;
-use crate::check::outcome::{Checked, violation};
+use crate::engine::check::exemptions;
+use crate::engine::check::outcome::{Checked, violation};
 
 /// Restores the oldest, the newest and a random promised state of each timeline.
 pub(super) fn check(backups: &mut Backups, listing: &Listing) -> Checked {

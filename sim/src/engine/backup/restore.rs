@@ -13,9 +13,9 @@ use super::driver::poll_once;
 use super::site::Site;
 use super::state::Backups;
 use super::store::{Connection, Store};
-use crate::check::outcome::{Checked, violation};
-use crate::check::restored::expect_equal;
-use crate::check::symptoms::Symptom;
+use crate::engine::check::outcome::{Checked, violation};
+use crate::engine::check::restored::expect_equal;
+use crate::engine::check::symptoms::Symptom;
 
 const SHA256_BYTES: usize = 32;
 

@@ -13,8 +13,8 @@ use super::promises;
 use super::restore::{Listing, RestoreResult, Verified};
 use super::site::{START_UNIX_MS, wall_clock};
 use super::state::{Backups, TICK_MS};
-use crate::check::exemptions;
-use crate::check::outcome::{Checked, violation};
+use crate::engine::check::exemptions;
+use crate::engine::check::outcome::{Checked, violation};
 
 /// The documented accuracy of `--time`, apart from clock skew.
 const TIME_PRECISION_MS: u64 = 1_000;

@@ -6,7 +6,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::driver::MILLISECOND;
 use super::site::{Command, Site};
-use crate::check::outcome::{Checked, OrViolation};
+use crate::engine::check::outcome::{Checked, OrViolation};
 use crate::engine::recovery::solo::{Progress, Solo, step_together};
 use crate::engine::world::machine::Machine;
 use crate::engine::world::setup::Setup;

@@ -5,8 +5,8 @@ use quorate_core::types::{MemberId, Ticket};
 use quorate_proto::raftpb::{Message, MessageType};
 
 use super::workload::call::{Call, Reply};
-use crate::check::outcome::Checked;
-use crate::check::show;
+use crate::engine::check::outcome::Checked;
+use crate::engine::check::show;
 use crate::engine::world::Context;
 use crate::engine::world::machine::PendingRequest;
 

@@ -12,9 +12,9 @@ use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 
 use super::workload::call::Call;
-use crate::check::outcome::Checked;
-use crate::check::show;
-use crate::check::symptoms::Symptom;
+use crate::engine::check::outcome::Checked;
+use crate::engine::check::show;
+use crate::engine::check::symptoms::Symptom;
 use crate::engine::world::Context;
 use crate::engine::world::event::ProcessEvent;
 

@@ -11,9 +11,9 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 
 use super::workload::Workload;
-use crate::check::outcome::Checked;
-use crate::check::symptoms::Symptom;
-use crate::check::{auth, show};
+use crate::engine::check::outcome::Checked;
+use crate::engine::check::symptoms::Symptom;
+use crate::engine::check::{auth, show};
 use crate::engine::world::Context;
 use crate::engine::world::machine::Process;
 

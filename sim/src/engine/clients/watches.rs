@@ -9,12 +9,12 @@ use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 
 use super::watch_admission;
 use super::workload::watcher::watcher_on;
-use crate::check::client::Failure;
-use crate::check::outcome::{Checked, violation};
-use crate::check::show;
-use crate::check::symptoms::Symptom;
-use crate::check::watch::WatchOutcome;
-use crate::engine::liveness::contract;
+use crate::engine::check::client::Failure;
+use crate::engine::check::liveness::contract;
+use crate::engine::check::outcome::{Checked, violation};
+use crate::engine::check::show;
+use crate::engine::check::symptoms::Symptom;
+use crate::engine::check::watch::WatchOutcome;
 use crate::engine::world::World;
 use crate::engine::world::event::{Event, ProcessEvent};
 use crate::engine::world::trace_event::MemberEvent;

@@ -14,8 +14,8 @@ use quorate_core::offline::Replay;
 use quorate_proto::mvccpb::KeyValue;
 
 use crate::case::plan::Alteration;
-use crate::check::outcome::{Checked, OrViolation};
-use crate::check::symptoms::Symptom;
+use crate::engine::check::outcome::{Checked, OrViolation};
+use crate::engine::check::symptoms::Symptom;
 use crate::engine::world::{Context, World};
 use crate::runtime::disk::SimDisk;
 use crate::runtime::random::Stream;

@@ -10,8 +10,8 @@ use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 
 use super::state::Faults;
-use crate::check::outcome::Checked;
-use crate::check::show;
+use crate::engine::check::outcome::Checked;
+use crate::engine::check::show;
 use crate::engine::world::Context;
 
 impl Faults {

@@ -12,7 +12,7 @@ use quorate_core::types::MemberId;
 
 use super::state::Faults;
 use crate::case::plan::Action;
-use crate::check::outcome::Checked;
+use crate::engine::check::outcome::Checked;
 use crate::engine::members::rejoin::Data;
 use crate::engine::recovery::offline::{approve, empty_disk};
 use crate::engine::world::{Context, World};

@@ -7,9 +7,9 @@ use quorate_core::types::MemberId;
 
 use super::state::{FaultStage, Faults};
 use crate::case::plan::{Target, Trigger};
-use crate::check::client::{Condition, Scope};
-use crate::check::outcome::Checked;
-use crate::engine::liveness::contract;
+use crate::engine::check::client::{Condition, Scope};
+use crate::engine::check::liveness::contract;
+use crate::engine::check::outcome::Checked;
 use crate::engine::world::event::Event;
 use crate::engine::world::{Context, World};
 

@@ -19,7 +19,7 @@ use quorate_core::internal::interface::{Input, MemoryPressure};
 use quorate_core::types::MemberId;
 
 use crate::case::plan::{Action, Alteration, Direction, Extent, RotTarget, Shape};
-use crate::check::outcome::Checked;
+use crate::engine::check::outcome::Checked;
 use crate::engine::clients::workload::call::Call;
 use crate::engine::members::availability;
 use crate::engine::operator;
@@ -469,7 +469,7 @@ impl Faults {
                 let sector = disk.rot(|path| match rot_target {
                     RotTarget::Anywhere => true,
                     RotTarget::Log => path.starts_with("member/wal/"),
-                    RotTarget::Image => path == DATABASE,
+                    RotTarget::Checkpoint => path == DATABASE,
                 });
                 let Some(sector) = sector else { return false };
                 cx.recorder

@@ -2,7 +2,7 @@
 //! for the calls in progress, and exit. The final checkpoint is left out, because it only speeds up
 //! the next start.
 
-use crate::check::outcome::Checked;
+use crate::engine::check::outcome::Checked;
 use crate::engine::clients::workload::call::Call;
 use crate::engine::machine::Exit;
 use crate::engine::world::World;

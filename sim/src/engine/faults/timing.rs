@@ -4,7 +4,7 @@ use quorate_core::types::MemberId;
 
 use super::state::Faults;
 use crate::case::plan::Action;
-use crate::check::outcome::Checked;
+use crate::engine::check::outcome::Checked;
 use crate::engine::world::event::Event;
 use crate::engine::world::{Context, World};
 

@@ -5,7 +5,7 @@ use quorate_core::types::MemberId;
 
 use super::state::{FaultStage, Faults};
 use crate::case::plan::{Field, Subject, Term, Trigger};
-use crate::engine::checks::Checkers;
+use crate::engine::check::hooks::Checkers;
 use crate::engine::world::event::Event;
 use crate::engine::world::machine::Machines;
 

@@ -4,7 +4,7 @@
 use quorate_core::types::MemberId;
 
 use crate::case::plan::{Action, Extent, Fault, Target, Trigger};
-use crate::check::outcome::Checked;
+use crate::engine::check::outcome::Checked;
 use crate::engine::world::World;
 
 impl World {

@@ -7,8 +7,8 @@ use quorate_core::policy::CompactionSchedule;
 use quorate_core::types::{MemberId, Time};
 
 use crate::case::load::Work;
-use crate::check::outcome::Checked;
-use crate::check::show;
+use crate::engine::check::outcome::Checked;
+use crate::engine::check::show;
 use crate::engine::clients::workload::call::{Call, Reply, compact};
 use crate::engine::clients::workload::client::OPERATOR;
 use crate::engine::world::Context;

@@ -6,8 +6,8 @@ use quorate_core::policy::{Decision, Step};
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message;
 
-use crate::check::client::{Condition, Scope};
-use crate::check::outcome::Checked;
+use crate::engine::check::client::{Condition, Scope};
+use crate::engine::check::outcome::Checked;
 use crate::engine::world::event::ProcessEvent;
 use crate::engine::world::{Context, World};
 use crate::runtime::network::{Sent, is_proposal};

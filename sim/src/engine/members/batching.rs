@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use quorate_core::types::{MemberId, Ticket, Time};
 
-use crate::check::outcome::Checked;
-use crate::check::show;
-use crate::check::symptoms::Symptom;
+use crate::engine::check::outcome::Checked;
+use crate::engine::check::show;
+use crate::engine::check::symptoms::Symptom;
 use crate::engine::clients::workload::call::Call;
 use crate::engine::world::Context;
 

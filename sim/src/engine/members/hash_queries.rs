@@ -18,9 +18,9 @@ use quorate_core::internal::interface::{GatheredHashes, Input};
 use quorate_core::mvcc::View;
 use quorate_core::types::{MemberId, Revision};
 
-use crate::check::outcome::Checked;
-use crate::check::show;
-use crate::check::symptoms::Symptom;
+use crate::engine::check::outcome::Checked;
+use crate::engine::check::show;
+use crate::engine::check::symptoms::Symptom;
 use crate::engine::machine::StartupState;
 use crate::engine::world::event::{Event, ProcessEvent};
 use crate::engine::world::trace_event::MemberEvent;

@@ -9,7 +9,7 @@ use quorate_core::internal::interface::{Input, MembersChange};
 use quorate_core::node::Node;
 use quorate_core::types::{MemberId, Time};
 
-use crate::check::strict::{self, Voter};
+use crate::engine::check::strict::{self, Voter};
 use crate::engine::world::machine::Machines;
 use crate::runtime::network::Network;
 

@@ -22,9 +22,9 @@ use quorate_core::replica::Work;
 use quorate_core::types::{Index, MemberId, Revision, Term};
 use quorate_proto::raftpb::Message;
 
-use crate::check::outcome::{Checked, violation};
-use crate::check::show;
-use crate::check::symptoms::Symptom;
+use crate::engine::check::outcome::{Checked, violation};
+use crate::engine::check::show;
+use crate::engine::check::symptoms::Symptom;
 use crate::engine::machine::ReceiveError;
 use crate::engine::world::event::{Event, ProcessEvent};
 use crate::engine::world::trace_event::MemberEvent;

@@ -7,9 +7,9 @@ use quorate_core::types::MemberId;
 use quorate_core::wal::{SegmentRequest, WalError};
 
 use super::volumes::lacked_space;
-use crate::check::outcome::{Checked, violation};
-use crate::check::symptoms::Symptom;
-use crate::check::{purging, show};
+use crate::engine::check::outcome::{Checked, violation};
+use crate::engine::check::symptoms::Symptom;
+use crate::engine::check::{purging, show};
 use crate::engine::faults::bit_rot::reachable_stores;
 use crate::engine::world::World;
 use crate::engine::world::machine::Machine;

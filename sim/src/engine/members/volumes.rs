@@ -10,11 +10,11 @@ use quorate_core::mvcc::Store;
 use quorate_core::types::MemberId;
 
 use crate::case::plan::Action;
-use crate::check::client::Condition;
-use crate::check::outcome::Checked;
-use crate::check::symptoms::Symptom;
-use crate::check::{exemptions, show};
-use crate::engine::checks::Checkers;
+use crate::engine::check::client::Condition;
+use crate::engine::check::hooks::Checkers;
+use crate::engine::check::outcome::Checked;
+use crate::engine::check::symptoms::Symptom;
+use crate::engine::check::{exemptions, show};
 use crate::engine::world::machine::{Machine, Machines};
 use crate::engine::world::setup::Setup;
 use crate::engine::world::{Context, World};

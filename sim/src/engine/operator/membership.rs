@@ -14,9 +14,9 @@ use quorate_core::types::MemberId;
 
 use super::Operator;
 use crate::case::plan::VOTERS_MAX;
-use crate::check::members::Members;
-use crate::check::outcome::Checked;
-use crate::check::rejected_changes::LEARNERS_MAX;
+use crate::engine::check::members::Members;
+use crate::engine::check::outcome::Checked;
+use crate::engine::check::rejected_changes::LEARNERS_MAX;
 use crate::engine::clients::workload::call::Call;
 use crate::engine::members::rejoin::Rejoins;
 use crate::engine::world::event::Event;

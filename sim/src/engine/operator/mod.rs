@@ -15,7 +15,7 @@ use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 
-use crate::check::exemptions;
+use crate::engine::check::exemptions;
 use crate::engine::clients::workload::call::{Call, alarm_call, compact, delete, key};
 use crate::engine::members::volumes::rejects_snapshot;
 use crate::engine::world::event::Event;

@@ -12,9 +12,9 @@ use quorate_core::offline::{
 use quorate_core::replica::{self, Opened};
 use quorate_core::wal;
 
-use crate::check::outcome::{Checked, OrViolation, violation};
-use crate::check::rejected_changes::LEARNERS_MAX;
-use crate::check::restored::{History, expect_equal};
+use crate::engine::check::outcome::{Checked, OrViolation, violation};
+use crate::engine::check::rejected_changes::LEARNERS_MAX;
+use crate::engine::check::restored::{History, expect_equal};
 use crate::engine::members::snapshots::stream_snapshot;
 use crate::runtime::disk::{DiskFaults, SimDisk};
 use crate::runtime::random::{Purpose, Stream};

@@ -107,7 +107,7 @@ pub enum StepKind {
     /// A WAL sync failed.
     FailedSync,
     /// A checkpoint or backup was written.
-    Image,
+    Checkpoint,
     /// A snapshot arrived from the leader.
     Snapshot,
     /// A watcher read from its watch stream.
@@ -125,7 +125,7 @@ impl fmt::Display for StepKind {
             Self::Append => "during a WAL append (Replica::append)",
             Self::Sync => "during a WAL fsync (Replica::finish_batch)",
             Self::FailedSync => "during a failed WAL fsync (Replica::finish_batch)",
-            Self::Image => "while writing a checkpoint or backup (checkpoint::Job)",
+            Self::Checkpoint => "while writing a checkpoint or backup (checkpoint::Job)",
             Self::Snapshot => "while receiving a snapshot (checkpoint::SnapshotFileWriter)",
             Self::Pull => "while delivering watch events (Hub::next)",
             Self::Other => "between Raft steps",
@@ -146,7 +146,9 @@ impl Event {
                     StepKind::FailedSync
                 }
                 ProcessEvent::Task(Task::FinishWal) => StepKind::Sync,
-                ProcessEvent::Task(Task::Checkpoint) | ProcessEvent::Backup(_) => StepKind::Image,
+                ProcessEvent::Task(Task::Checkpoint) | ProcessEvent::Backup(_) => {
+                    StepKind::Checkpoint
+                }
                 ProcessEvent::ReadWatchStream(_) => StepKind::Pull,
                 ProcessEvent::Task(
                     Task::PreallocateSegment(_) | Task::PurgeSegment | Task::ManageSpace,

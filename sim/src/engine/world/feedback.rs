@@ -10,8 +10,8 @@ use quorate_core::availability::Condition;
 use quorate_core::types::MemberId;
 
 use super::Context;
+use crate::engine::check::liveness::majority::Majority;
 use crate::engine::clients::workload::call::Call;
-use crate::engine::liveness::majority::Majority;
 use crate::engine::members::volumes::Pressure;
 use crate::runtime::names::hash_name;
 use crate::runtime::random::mix;

@@ -8,10 +8,10 @@ use quorate_core::types::MemberId;
 
 use super::World;
 use super::event::Event;
-use crate::check::addresses::Addresses;
-use crate::check::ledger::Ledger;
-use crate::check::members::MembershipHistory;
-use crate::check::outcome::Checked;
+use crate::engine::check::addresses::Addresses;
+use crate::engine::check::ledger::Ledger;
+use crate::engine::check::members::MembershipHistory;
+use crate::engine::check::outcome::Checked;
 use crate::engine::machine::{Machine, Task};
 
 /// The committed log, and the state that it produces at each of its indexes.

@@ -15,8 +15,8 @@ use super::machine::Machine;
 use super::setup::Setup;
 use super::trace_event::{ClusterEvent, MemberEvent};
 use crate::case::load::{Group, Work};
-use crate::check::raft::Position;
-use crate::engine::checks::Checkers;
+use crate::engine::check::hooks::Checkers;
+use crate::engine::check::raft::Position;
 use crate::engine::clients::workload::call::{Call, Reply};
 use crate::engine::clients::workload::client::{ClientResult, OPERATOR, OperationId, PROBE};
 use crate::engine::clients::workload::watcher::Watcher;
@@ -238,7 +238,7 @@ impl Recorder {
             applied: position.applied,
             last: shadow.memory.last(),
             durable: shadow.durable.last(),
-            image: machine.checkpoint_index,
+            checkpoint: machine.checkpoint_index,
             checkpoints: machine.checkpoints,
             snapshots: machine.snapshots,
             revision: view.revision().0,

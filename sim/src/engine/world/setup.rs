@@ -15,7 +15,7 @@ use quorate_core::{lease, sizes, wal};
 use super::machine::Machine;
 use crate::case::options::Options;
 use crate::case::plan::Action;
-use crate::check::rejected_changes::LEARNERS_MAX;
+use crate::engine::check::rejected_changes::LEARNERS_MAX;
 use crate::runtime::random::{Purpose, Stream, mix};
 
 /// The fraction of runs that enable `--strict-reconfig-check`, in parts per million. The real

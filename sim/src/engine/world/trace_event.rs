@@ -12,8 +12,8 @@ use quorate_core::types::{MemberId, Ticket};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;
 
-use crate::check::raft::Position;
-use crate::check::show;
+use crate::engine::check::raft::Position;
+use crate::engine::check::show;
 use crate::engine::clients::workload::call::{Call, Reply};
 use crate::engine::clients::workload::client::{OPERATOR, OperationId, PROBE};
 use crate::runtime::action::fault_label;

@@ -45,7 +45,7 @@ pub(super) fn member(record: &Record, id: MemberId, state: Option<&MemberState>)
         state.durable,
         state.committed,
         state.applied,
-        state.image,
+        state.checkpoint,
         state.revision,
         state.voters,
     )

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::MessageType;
 
-use crate::check::symptoms::Symptom;
+use crate::engine::check::symptoms::Symptom;
 use crate::engine::run::{ASSERTED, Failure};
 use crate::runtime::record::notes::Note::{self, *};
 use crate::runtime::record::path::PathSubject;

@@ -382,7 +382,7 @@ fn states(record: &Record, selected: &[EventIndex], lanes: &Lanes) -> Vec<Value>
                     it.applied,
                     it.last,
                     it.durable,
-                    it.image,
+                    it.checkpoint,
                     it.revision,
                     it.compacted,
                 ])

@@ -10,7 +10,7 @@ pub enum RotTarget {
     /// The WAL segments.
     Log,
     /// The checkpoint file.
-    Image,
+    Checkpoint,
 }
 
 /// The way in which the fault `altered-data` corrupts one live key.

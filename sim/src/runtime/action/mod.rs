@@ -167,7 +167,7 @@ impl Action {
             Self::SlowDisk(factor) | Self::SlowLinks(factor) => format!("{factor} times slower"),
             Self::Rot(RotTarget::Anywhere) => "any file".to_owned(),
             Self::Rot(RotTarget::Log) => "WAL".to_owned(),
-            Self::Rot(RotTarget::Image) => "checkpoint".to_owned(),
+            Self::Rot(RotTarget::Checkpoint) => "checkpoint".to_owned(),
             Self::Alter(Alteration::Value) => "wrong value".to_owned(),
             Self::Alter(Alteration::Revision) => "wrong revision".to_owned(),
             Self::Alter(Alteration::Missing) => "missing key".to_owned(),
@@ -237,7 +237,7 @@ impl SampleContext<'_> {
     }
 
     fn rot_target(&mut self) -> RotTarget {
-        let targets = [RotTarget::Anywhere, RotTarget::Log, RotTarget::Image];
+        let targets = [RotTarget::Anywhere, RotTarget::Log, RotTarget::Checkpoint];
         *self.stream.pick(&targets)
     }
 

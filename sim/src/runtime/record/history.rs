@@ -58,7 +58,7 @@ pub struct MemberState {
     /// Index of the last entry that is durable in the member's WAL.
     pub durable: u64,
     /// Applied index of the member's latest checkpoint.
-    pub image: u64,
+    pub checkpoint: u64,
     /// Number of checkpoints written on the member's machine.
     pub checkpoints: u64,
     /// Number of snapshots installed on the member's machine.

@@ -56,9 +56,9 @@ fn requirements(bug: Bug, property: &str, step_kind: StepKind) -> &'static [Requ
             &[&[&["failed-sync"]], UNSYNCED_LOSS]
         }
         // This bug usually shows only after a member restarts, and a restart requires a fault. No
-        // fault is required if the bug shows when a member writes a checkpoint (`StepKind::Image`),
+        // fault is required if the bug shows when a member writes a checkpoint (`StepKind::Checkpoint`),
         // because the simulator loads each new checkpoint to verify it.
-        Bug::RevisionFromRows if step_kind == StepKind::Image => &[],
+        Bug::RevisionFromRows if step_kind == StepKind::Checkpoint => &[],
         Bug::EarlierTermsCommitted
         | Bug::SnapshotsShareFile
         | Bug::CheckpointDuringInstall

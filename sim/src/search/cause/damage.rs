@@ -4,12 +4,12 @@ use quorate_core::node::Node;
 use quorate_core::types::{LeaseId, MemberId};
 
 use super::tables::{Table, Tables};
-use crate::check::ledger::Ledger;
-use crate::check::outcome::Diagnose;
-use crate::check::source_hints::Module;
-use crate::check::source_hints::modules::CONSENSUS;
-use crate::check::symptoms::Symptom;
-use crate::check::{Checked, Facts, Violation, configuration, show, state};
+use crate::engine::check::ledger::Ledger;
+use crate::engine::check::outcome::Diagnose;
+use crate::engine::check::source_hints::Module;
+use crate::engine::check::source_hints::modules::CONSENSUS;
+use crate::engine::check::symptoms::Symptom;
+use crate::engine::check::{Checked, Facts, Violation, configuration, show, state};
 use crate::engine::run::{Failure, PANICKED, failure_of, with_panic_capture};
 use crate::engine::world::{Reference, World};
 

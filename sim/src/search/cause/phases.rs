@@ -16,7 +16,7 @@ use quorate_proto::raftpb::{Entry, EntryType};
 use quorate_proto::{decode, etcdserverpb as pb};
 
 use super::damage::{Damage, Part};
-use crate::check::auth::is_auth_error;
+use crate::engine::check::auth::is_auth_error;
 use crate::engine::run::start_panic_capture;
 use crate::engine::world::World;
 

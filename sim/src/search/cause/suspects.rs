@@ -5,8 +5,8 @@ use quorate_core::node::Phase;
 use super::damage::{Damage, Part, panic_site};
 use super::phases::{AppliedEntry, EntryKind, ObservedPhase, Rejection};
 use super::tables::Table;
-use crate::check::source_hints::Module;
-use crate::check::source_hints::modules::*;
+use crate::engine::check::source_hints::Module;
+use crate::engine::check::source_hints::modules::*;
 use crate::engine::world::StepKind;
 
 /// A phase of a member's work, and the modules that can contain the bug, the most likely first.
@@ -70,7 +70,7 @@ impl Suspects {
             StepKind::Append | StepKind::Sync | StepKind::FailedSync => {
                 Self::new("WAL write", &[WAL, REPLICA, CONSENSUS])
             }
-            StepKind::Image => Self::new("checkpoint write", &[CHECKPOINT, MVCC]),
+            StepKind::Checkpoint => Self::new("checkpoint write", &[CHECKPOINT, MVCC]),
             StepKind::Snapshot => Self::new("snapshot transfer", &[CHECKPOINT, APPLY_RESTORE]),
             StepKind::Pull => Self::new("watch delivery", &[WATCH, MVCC]),
             StepKind::Turn | StepKind::Other => return None,
@@ -114,10 +114,10 @@ impl Suspects {
             // The node only requests writes, so the files cannot have changed in this step.
             (Part::Wal | Part::Checkpoint, StepKind::Turn) => return None,
             (Part::Wal, StepKind::Start) => Self::new("WAL recovery", &[WAL, REPLICA]),
-            (Part::Wal, StepKind::Image) => Self::new("checkpoint write", &[CHECKPOINT, WAL]),
+            (Part::Wal, StepKind::Checkpoint) => Self::new("checkpoint write", &[CHECKPOINT, WAL]),
             (Part::Wal, _) => Self::new("WAL write", &[WAL, REPLICA]),
             (Part::Checkpoint, StepKind::Start) => Self::new("recovery", &[CHECKPOINT, REPLICA]),
-            (Part::Checkpoint, StepKind::Image) => {
+            (Part::Checkpoint, StepKind::Checkpoint) => {
                 // Memory is right, so the data went wrong on its way into the file.
                 let failure = &damage.failure;
                 let hint = failure

@@ -12,10 +12,10 @@ use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::leasepb::Lease;
 use quorate_proto::{decode, etcdserverpb as pb};
 
-use crate::check::Violation;
-use crate::check::ledger::Ledger;
-use crate::check::metadata::Metadata;
-use crate::check::show;
+use crate::engine::check::Violation;
+use crate::engine::check::ledger::Ledger;
+use crate::engine::check::metadata::Metadata;
+use crate::engine::check::show;
 use crate::engine::world::Reference;
 
 /// The replicated state outside the key-value store, as found in a node or in a checkpoint.

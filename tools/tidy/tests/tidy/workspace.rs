@@ -53,7 +53,7 @@ fn dependencies_point_down() {
         ("sim-clients", "sim net client core proto"),
         ("sim-real", "sim-clients sim testkit net core proto"),
         (
-            "sim-shell",
+            "sim-server",
             "sim-search sim-clients sim server proxy backup net client core proto",
         ),
         (
@@ -234,7 +234,7 @@ fn madsim_is_absent_from_normal_builds() {
     assert!(!ordinary.contains("madsim"), "{ordinary}");
     let simulated = tree(&[
         "--package",
-        "quorate-sim-shell",
+        "quorate-sim-server",
         "--config",
         "build.rustflags=['--cfg','madsim']",
     ]);

@@ -4,9 +4,9 @@ use quorate_backup::writer::Notice;
 use quorate_backup::{RestoreError, RestorePoint};
 
 use super::steps::MEMBERS;
-use crate::check::outcome::Checked;
 use crate::engine::backup::site::wall_clock;
 use crate::engine::backup::state::Backups;
+use crate::engine::check::outcome::Checked;
 
 const HOUR_MS: i64 = 3_600_000;
 

@@ -4,13 +4,13 @@ use quorate_backup::writer::Writer;
 use quorate_backup::{Marker, RestoreError, RestorePoint};
 
 use super::steps::MEMBERS;
-use crate::check::outcome::{Checked, OrViolation, violation};
-use crate::check::restored::expect_equal;
-use crate::check::symptoms::Symptom;
 use crate::engine::backup::restore::Listing;
 use crate::engine::backup::site::{Schedule, wall_clock};
 use crate::engine::backup::state::{Backups, TICK_MS};
 use crate::engine::backup::{clones, safety};
+use crate::engine::check::outcome::{Checked, OrViolation, violation};
+use crate::engine::check::restored::expect_equal;
+use crate::engine::check::symptoms::Symptom;
 
 const CONFLICT: (&str, fn(&Writer) -> bool) = ("a conflict", Writer::has_conflict);
 const UNRELATED: (&str, fn(&Writer) -> bool) = ("an unrelated history", Writer::is_unrelated);

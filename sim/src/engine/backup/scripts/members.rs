@@ -4,9 +4,9 @@
 use quorate_backup::writer::{Notice, Writer};
 
 use super::steps::MEMBERS;
-use crate::check::outcome::{Checked, violation};
 use crate::engine::backup::safety;
 use crate::engine::backup::state::Backups;
+use crate::engine::check::outcome::{Checked, violation};
 
 /// The time after which `check health` reports a follower's lag.
 const STALE_MS: u64 = 30_000;

@@ -12,7 +12,7 @@ use std::pin::Pin;
 use super::safety;
 use super::site::Schedule;
 use super::state::Backups;
-use crate::check::outcome::Checked;
+use crate::engine::check::outcome::Checked;
 use crate::runtime::action::BACKUP_SCRIPTS;
 
 const FOREVER: u64 = u64::MAX;

@@ -4,12 +4,12 @@ use bytes::Bytes;
 use quorate_backup::RestorePoint;
 use quorate_backup::writer::{Notice, Writer};
 
-use crate::check::outcome::{Checked, OrViolation, violation};
-use crate::check::symptoms::Symptom;
 use crate::engine::backup::restore::{Listing, RestoreResult};
 use crate::engine::backup::site::{Command, Schedule};
 use crate::engine::backup::state::{Backups, TICK_MS};
 use crate::engine::backup::writes::put;
+use crate::engine::check::outcome::{Checked, OrViolation, violation};
+use crate::engine::check::symptoms::Symptom;
 
 pub(super) const MEMBERS: usize = 3;
 /// Fifteen election timeouts, which allows for several split votes.

@@ -5,12 +5,12 @@ use quorate_backup::writer::{Notice, Writer};
 use quorate_backup::{RestoreError, RestorePoint};
 
 use super::steps::ELECTION_TIMEOUT_MS;
-use crate::check::outcome::{Checked, violation};
-use crate::check::symptoms::Symptom;
 use crate::engine::backup::clones;
 use crate::engine::backup::liveness::{self, Loss};
 use crate::engine::backup::state::Backups;
 use crate::engine::backup::writes::put;
+use crate::engine::check::outcome::{Checked, violation};
+use crate::engine::check::symptoms::Symptom;
 
 const BEHIND: (&str, fn(&Writer) -> bool) = ("a backup lag", |it| it.behind_since().is_some());
 

@@ -9,7 +9,7 @@ use quorate_core::types::MemberId;
 use quorate_core::watch::StreamId;
 use quorate_proto::etcdserverpb as pb;
 
-use crate::check::outcome::Checked;
+use crate::engine::check::outcome::Checked;
 use crate::engine::clients::workload::call::{Call, Reply};
 use crate::engine::clients::workload::client::{ClientResult, OperationId};
 use crate::engine::world::World;

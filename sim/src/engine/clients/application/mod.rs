@@ -10,8 +10,8 @@ mod control;
 use std::collections::BTreeMap;
 
 use crate::case::options::Options;
-use crate::check::outcome::Checked;
-use crate::engine::checks::Checkers;
+use crate::engine::check::hooks::Checkers;
+use crate::engine::check::outcome::Checked;
 use crate::engine::world::World;
 use crate::runtime::queue::EventQueue;
 use crate::runtime::random::{Purpose, Stream};

@@ -5,7 +5,7 @@ use quorate_core::types::MemberId;
 use super::balancer::Server;
 use super::client::Outcome;
 use super::{OpenLoop, TrafficEvent, server_at, server_of};
-use crate::check::outcome::Checked;
+use crate::engine::check::outcome::Checked;
 use crate::engine::clients::workload::call::{Call, Reply};
 use crate::engine::machine::Exit;
 use crate::engine::world::machine::PendingRequest;

@@ -12,7 +12,7 @@ use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
 
-use crate::check::show;
+use crate::engine::check::show;
 use crate::oracle::model::Auth;
 use crate::runtime::record::summary::{self, Summary};
 

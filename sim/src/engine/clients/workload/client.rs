@@ -12,7 +12,7 @@ use super::call::{Call, KEY_PREFIX};
 use super::generator::Generator;
 use super::sessions::Session;
 use crate::case::load::Group;
-use crate::check::lock::LockAcquisition;
+use crate::engine::check::lock::LockAcquisition;
 use crate::runtime::random::{Purpose, Stream};
 
 /// The reserved client index for the simulator's own requests, such as those that test liveness.

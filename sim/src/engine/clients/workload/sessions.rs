@@ -27,7 +27,7 @@ use super::call::{
 };
 use super::client::ClientResult;
 use crate::case::load::{SessionWork, Work};
-use crate::check::lock::LockAcquisition;
+use crate::engine::check::lock::LockAcquisition;
 use crate::runtime::random::Stream;
 
 const SECOND: u64 = 1_000_000_000;

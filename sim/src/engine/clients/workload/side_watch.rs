@@ -9,10 +9,10 @@ use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::mvccpb::Event;
 
-use crate::check::Facts;
-use crate::check::ledger::Ledger;
-use crate::check::outcome::Checked;
-use crate::check::symptoms::Symptom;
+use crate::engine::check::Facts;
+use crate::engine::check::ledger::Ledger;
+use crate::engine::check::outcome::Checked;
+use crate::engine::check::symptoms::Symptom;
 
 /// A watch for the deletions of all keys, from the revision at which it is created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

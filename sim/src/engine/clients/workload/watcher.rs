@@ -12,11 +12,11 @@ use quorate_proto::mvccpb::Event as WatchEvent;
 use super::call::{key, probe_key};
 use super::side_watch::SideWatch;
 use crate::case::load::{Group, Target, WatchStart, WatchWork, Work};
-use crate::check::ledger::Ledger;
-use crate::check::outcome::{Checked, Diagnose};
-use crate::check::symptoms::Symptom;
-use crate::check::watch::{self, WatchChecker, WatchOutcome};
-use crate::check::{Facts, show};
+use crate::engine::check::ledger::Ledger;
+use crate::engine::check::outcome::{Checked, Diagnose};
+use crate::engine::check::symptoms::Symptom;
+use crate::engine::check::watch::{self, WatchChecker, WatchOutcome};
+use crate::engine::check::{Facts, show};
 use crate::engine::world::machine::Process;
 use crate::runtime::random::{Purpose, Stream, mix};
 

@@ -15,7 +15,7 @@ use quorate_core::checkpoint::MemberRecord;
 use quorate_core::repair::PeerState;
 use quorate_core::types::{MemberId, Ticket};
 
-use crate::check::outcome::Checked;
+use crate::engine::check::outcome::Checked;
 use crate::engine::machine::Task;
 use crate::engine::world::event::Event;
 use crate::engine::world::setup::Setup;

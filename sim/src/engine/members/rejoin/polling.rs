@@ -5,7 +5,7 @@ use quorate_core::repair::{PeerState, RejoinRequest};
 use quorate_core::types::{MemberId, Ticket};
 
 use super::{RejoinEvent, Rejoins, schedule_at_site};
-use crate::check::outcome::Checked;
+use crate::engine::check::outcome::Checked;
 use crate::engine::world::Context;
 use crate::engine::world::event::Event;
 

@@ -6,9 +6,9 @@ use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 
 use super::{Data, Rejoins};
-use crate::check::outcome::Checked;
-use crate::check::symptoms::Symptom;
-use crate::check::{Facts, exemptions, show, state};
+use crate::engine::check::outcome::Checked;
+use crate::engine::check::symptoms::Symptom;
+use crate::engine::check::{Facts, exemptions, show, state};
 use crate::engine::members::volumes;
 use crate::engine::world::Context;
 

@@ -7,9 +7,9 @@ use quorate_core::types::MemberId;
 
 use super::safety::{check_amnesia, check_cause, has_promised};
 use super::{Attempt, Data, Rejoins};
-use crate::check::outcome::Checked;
-use crate::check::symptoms::Symptom;
-use crate::check::{exemptions, show};
+use crate::engine::check::outcome::Checked;
+use crate::engine::check::symptoms::Symptom;
+use crate::engine::check::{exemptions, show};
 use crate::engine::machine::{Boot, JoinStep, StartupState};
 use crate::engine::world::{Command, Commands, Context};
 use crate::runtime::record::notes::Note;

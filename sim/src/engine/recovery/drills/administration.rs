@@ -18,8 +18,8 @@ use quorate_proto::membershippb::DowngradeInfoSetRequest;
 
 use super::peer_urls::PeerUrl;
 use super::{Drill, step};
-use crate::check::outcome::Checked;
-use crate::check::symptoms::Symptom;
+use crate::engine::check::outcome::Checked;
+use crate::engine::check::symptoms::Symptom;
 use crate::engine::clients::workload::call::Reply;
 use crate::engine::recovery::solo::{Progress, Solo};
 

@@ -10,7 +10,7 @@ use quorate_core::internal::interface::Request;
 use super::administration::succeed;
 use super::tampering::NO_FAULTS;
 use super::{Drill, step};
-use crate::check::outcome::Checked;
+use crate::engine::check::outcome::Checked;
 use crate::engine::clients::workload::call::{probe_key, put_key};
 use crate::engine::recovery::solo::Solo;
 use crate::runtime::disk::SimDisk;

@@ -13,9 +13,9 @@ use quorate_core::node::LogContents;
 use super::tampering::{Damage, NO_FAULTS, flip_bit, truncate};
 use super::wal_damage::Segments;
 use super::{Drill, OFFLINE_TOOL, READ_PATH, step};
-use crate::check::outcome::{Checked, Diagnose};
-use crate::check::state;
-use crate::check::symptoms::Symptom;
+use crate::engine::check::outcome::{Checked, Diagnose};
+use crate::engine::check::state;
+use crate::engine::check::symptoms::Symptom;
 use crate::runtime::disk::SimDisk;
 use crate::runtime::random::Stream;
 

@@ -13,7 +13,7 @@ use quorate_proto::raftpb::{Entry, EntryType, HardState};
 use super::administration::{LEARNER, is_serving, learner, succeed};
 use super::tampering::rewrite_as_etcd;
 use super::{Drill, step};
-use crate::check::outcome::Checked;
+use crate::engine::check::outcome::Checked;
 use crate::engine::recovery::solo::Solo;
 
 /// A request of etcd's v2 API.

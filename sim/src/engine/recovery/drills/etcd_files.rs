@@ -10,8 +10,8 @@ use quorate_proto::raftpb::{ConfState, Entry, HardState, Message, Snapshot};
 use super::administration::{LEARNER, is_serving, succeed};
 use super::tampering::{NO_FAULTS, as_etcd, rewrite_as_etcd};
 use super::{Drill, Spare, damage_members, step};
-use crate::check::outcome::Checked;
-use crate::check::symptoms::Symptom;
+use crate::engine::check::outcome::Checked;
+use crate::engine::check::symptoms::Symptom;
 use crate::engine::recovery::solo::Solo;
 
 impl Drill<'_> {

@@ -10,10 +10,10 @@ use quorate_core::types::MemberId;
 
 use super::administration::{LEARNER, learner, succeed};
 use super::{Drill, step};
-use crate::check::outcome::{Checked, Diagnose};
-use crate::check::source_hints::Hint;
-use crate::check::source_hints::modules::{CONSENSUS, NODE_RECOVER, OFFLINE};
-use crate::check::state;
+use crate::engine::check::outcome::{Checked, Diagnose};
+use crate::engine::check::source_hints::Hint;
+use crate::engine::check::source_hints::modules::{CONSENSUS, NODE_RECOVER, OFFLINE};
+use crate::engine::check::state;
 use crate::engine::recovery::offline::approve;
 use crate::engine::recovery::solo::{Progress, Solo, TASKS_MAX, step_together};
 use crate::runtime::disk::{DiskFaults, SimDisk};

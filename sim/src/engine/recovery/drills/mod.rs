@@ -27,12 +27,12 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::offline::approve;
 use super::solo::Solo;
-use crate::check::outcome::{Checked, Diagnose, violation};
-use crate::check::source_hints::Hint;
-use crate::check::source_hints::modules::*;
-use crate::check::symptoms::Symptom;
-use crate::check::{show, state};
-use crate::engine::checks::Checkers;
+use crate::engine::check::hooks::Checkers;
+use crate::engine::check::outcome::{Checked, Diagnose, violation};
+use crate::engine::check::source_hints::Hint;
+use crate::engine::check::source_hints::modules::*;
+use crate::engine::check::symptoms::Symptom;
+use crate::engine::check::{show, state};
 use crate::engine::machine::StartupState;
 use crate::engine::world::machine::{Machine, Machines};
 use crate::engine::world::setup::Setup;

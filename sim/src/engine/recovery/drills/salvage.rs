@@ -8,8 +8,8 @@ use quorate_core::salvage::{SalvageSource, salvage};
 use super::damage::damage_checkpoint;
 use super::wal_damage::Segments;
 use super::{Drill, step};
-use crate::check::outcome::Checked;
-use crate::check::symptoms::Symptom;
+use crate::engine::check::outcome::Checked;
+use crate::engine::check::symptoms::Symptom;
 use crate::runtime::disk::SimDisk;
 
 /// The number of copies in one drill. The first stays intact.

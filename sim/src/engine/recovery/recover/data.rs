@@ -10,10 +10,10 @@ use quorate_core::types::{MemberId, Revision};
 use quorate_core::wal::Metadata;
 
 use super::Recovery;
-use crate::check::outcome::{Checked, OrViolation, violation};
-use crate::check::restored::{History, expect_equal};
-use crate::check::show;
-use crate::check::symptoms::Symptom;
+use crate::engine::check::outcome::{Checked, OrViolation, violation};
+use crate::engine::check::restored::{History, expect_equal};
+use crate::engine::check::show;
+use crate::engine::check::symptoms::Symptom;
 use crate::engine::clients::workload::call::{probe_key, put_key};
 use crate::engine::members::snapshots::stream_snapshot;
 use crate::engine::recovery::offline::{Original, approve, empty_disk, read_directory};

@@ -20,10 +20,10 @@ use quorate_core::types::MemberId;
 use quorate_core::wal::Metadata;
 
 use self::probes::{Access, Host, OBSTACLES};
-use crate::check::exemptions;
-use crate::check::outcome::{Checked, violation};
-use crate::check::symptoms::Symptom;
-use crate::engine::checks::Checkers;
+use crate::engine::check::exemptions;
+use crate::engine::check::hooks::Checkers;
+use crate::engine::check::outcome::{Checked, violation};
+use crate::engine::check::symptoms::Symptom;
 use crate::engine::world::Context;
 use crate::engine::world::machine::Machines;
 use crate::engine::world::recorder::Recorder;

@@ -45,7 +45,7 @@ type OperationRow = [
   entry: number | null,
   moments: (number | null)[],
 ];
-/** Term, vote, leader, 1 for the leader and 2 for a learner, committed, applied, last, durable, image, revision, compacted. */
+/** Term, vote, leader, 1 for the leader and 2 for a learner, committed, applied, last, durable, checkpoint, revision, compacted. */
 export type State = [
   term: number,
   vote: number | null,
@@ -55,7 +55,7 @@ export type State = [
   applied: number,
   last: number,
   durable: number,
-  image: number,
+  checkpoint: number,
   revision: number,
   compacted: number,
 ];
