@@ -120,7 +120,7 @@ name=quorate-v$version-linux-$architecture
 mkdir "$work/$name"
 cp "${programs[@]/#/$stage/}" README.md CHANGELOG.md SECURITY.md LICENSE "$work/$name"
 # The manual, the pages that it links to, and the simulator's scenarios.
-cp -r --parents docs scenarios {e2e/bench,lib/backup,e2e/chaos}/README.md CONTRIBUTING.md core/tests/etcd-bugs.md \
+cp -r --parents docs scenarios {e2e/bench,server/backup,e2e/chaos}/README.md CONTRIBUTING.md core/tests/etcd-bugs.md \
     .github/workflows/simulation.yml "$work/$name"
 ln -s quorate "$work/$name/etcd"
 ln -s quoratectl "$work/$name/etcdctl"

@@ -9,7 +9,12 @@ use std::time::SystemTime;
 fn main() {
     // A change to these rebuilds the simulator anyway. Watching Git would rebuild it after every
     // commit.
-    for sources in ["src", "../core/src", "../lib/backup/src", "../proto/src"] {
+    for sources in [
+        "src",
+        "../core/src",
+        "../server/backup/src",
+        "../core/proto/src",
+    ] {
         if Path::new(sources).exists() {
             println!("cargo::rerun-if-changed={sources}");
         }

@@ -5,7 +5,7 @@
 //! bug is injected at run time, and only for the thread that runs the simulation.
 //!
 //! Each injection site is a `failpoint!` macro, which expands to nothing without the Cargo feature
-//! `museum`. Only the simulator enables that feature. `tools/tidy/tests/tidy/features.rs` checks
+//! `museum`. Only the simulator enables that feature. `ci/tidy/tests/tidy/features.rs` checks
 //! that no shipped binary does.
 
 #[cfg(feature = "museum")]

@@ -17,7 +17,7 @@ fn unhex(text: &str) -> Bytes {
 /// request's type is unknown. None of these requests may make the member exit.
 #[test]
 fn entries_that_go_decodes_stop_a_member_only_if_their_type_is_unknown() {
-    let payloads: Vec<Bytes> = include_str!("../../../proto/tests/go_reads.txt")
+    let payloads: Vec<Bytes> = include_str!("../../proto/tests/go_reads.txt")
         .lines()
         .map(|line| line.split(' ').collect::<Vec<_>>())
         .filter(|fields| fields[0] == "InternalRaftRequest" && fields[2] == "read")

@@ -50,6 +50,7 @@ mod raft_entries;
 mod rejoin;
 mod replace_all;
 mod required_auth;
+mod rust_client;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod seccomp;
 mod signals;

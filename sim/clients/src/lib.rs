@@ -1,6 +1,6 @@
 //! Workload clients, a history recorder and checkers for clusters that are reached through sockets.
 //! Three test harnesses share this crate: `sim/server`, which runs the server under madsim,
-//! `e2e/real`, which runs real processes, and the fault tests of `quorate-bench`.
+//! `sim/real`, which runs real processes, and the fault tests of `quorate-bench`.
 //!
 //! A [`workload`] of key-value, lease and watch clients sends requests to the members. The
 //! [`recorder`] collects a [`history`] of every call, which two checkers can verify. [`checker`]

@@ -43,7 +43,7 @@ pub(crate) async fn run_proxy(urls: Vec<String>) {
         format!("--listen-addr={PROXY_ADDRESS}"),
         format!("--endpoints={}", urls.join(",")),
     ];
-    let result = quorate_proxy::simulate_grpc_proxy(&flags).await;
+    let result = quorate_server::proxy::simulate_grpc_proxy(&flags).await;
     world::check("member.exit", Err(format!("the proxy exited: {result:?}")));
 }
 

@@ -23,7 +23,7 @@ fn backup_bugs_are_caught() {
         let failure = failure.unwrap_or_else(|| panic!("no seed finds {bug:?}"));
         assert_eq!(failure.anomaly(), anomaly, "{failure:?}");
         let suspect = source_paths(&failure.checker)[0];
-        assert!(suspect.contains("lib/backup"), "{failure:?}");
+        assert!(suspect.contains("server/backup"), "{failure:?}");
     }
 }
 

@@ -8,8 +8,8 @@ use std::time::SystemTime;
 /// The sources that the simulator is built from, as Git pathspecs.
 const SOURCES: [&str; 5] = [
     ":/core/src",
-    ":/lib/backup/src",
-    ":/proto",
+    ":/server/backup/src",
+    ":/core/proto",
     ":/sim/src",
     ":(top,exclude)*tests*",
 ];

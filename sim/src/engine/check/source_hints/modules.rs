@@ -15,7 +15,7 @@ const fn module(path: &'static str) -> Module {
 
 pub(crate) const APPLY: Module = module("core/src/state/apply");
 pub(crate) const AUTH: Module = module("core/src/state/auth");
-pub(crate) const BACKUP: Module = module("lib/backup/src");
+pub(crate) const BACKUP: Module = module("server/backup/src");
 pub(crate) const CHECKPOINT: Module = module("core/src/files/checkpoint");
 pub(crate) const CONSENSUS: Module = module("core/src/protocol/consensus");
 pub(crate) const CORRUPTION: Module = module("core/src/decisions/corruption.rs");

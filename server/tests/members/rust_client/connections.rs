@@ -6,8 +6,8 @@ use std::time::Duration;
 use quorate_client::{Certificate, Client, Error, Identity, Session, TlsOptions, WatchStream};
 use quorate_testkit::{CertificateAuthority, Signal, free_address, wait_until};
 
-use crate::recipes::wait_for_queue;
-use crate::{Result, Server, options};
+use super::recipes::wait_for_queue;
+use super::{Result, Server, options};
 
 async fn assert_values(stream: &mut WatchStream, expected: &str) -> Result {
     let mut values = String::new();

@@ -2,7 +2,7 @@
 //! (`quorate grpc-proxy start`).
 //!
 //! Each runs as its own process, with its own flags. A proxy is not a cluster member: it stores no
-//! keys and takes no part in consensus. This crate is internal to Quorate.
+//! keys and takes no part in consensus.
 //!
 //! ```text
 //!   clients ─► gateway    (forwards TCP connections to any reachable member) ─► members
@@ -18,12 +18,11 @@
 //!
 //! let run = |line: &str| {
 //!     let arguments: Vec<_> = line.split(' ').map(str::to_owned).collect();
-//!     quorate_proxy::run(&arguments)
+//!     quorate_server::proxy::run(&arguments)
 //! };
 //! assert_eq!(run("quorate gateway start --help"), Some(ExitCode::SUCCESS));
 //! assert_eq!(run("quorate --name m1"), None);
 //! ```
-#![forbid(unsafe_code)]
 
 mod discovery;
 mod gateway;

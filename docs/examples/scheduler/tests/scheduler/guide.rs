@@ -15,8 +15,8 @@ fn every_code_block_of_the_guides_is_tested() {
     let compact = |code: &str| code.split_whitespace().collect::<String>();
     let tested = compact(include_str!("guide.rs"));
     let guides = [
-        include_str!("../../../../docs/guides/rust.md"),
-        include_str!("../../../../docs/simulation/testing-your-code.md"),
+        include_str!("../../../../guides/rust.md"),
+        include_str!("../../../../simulation/testing-your-code.md"),
     ];
     for block in guides.iter().flat_map(|it| it.split("```rust").skip(1)) {
         let (code, _) = block.split_once("```").unwrap();

@@ -2,7 +2,7 @@
 
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 
-use crate::discovery;
+use crate::proxy::discovery;
 
 pub(crate) const FLAGS: &[Flag] = &[
     Flag::new(

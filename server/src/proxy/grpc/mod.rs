@@ -68,7 +68,7 @@ use self::namespace::Namespace;
 use self::router::ProxyServices;
 use self::upstream::Upstream;
 use self::watch::WatchProxy;
-use crate::{discovery, listener};
+use crate::proxy::{discovery, listener};
 
 /// The timeout for connecting to a member.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);

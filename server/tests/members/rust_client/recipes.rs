@@ -3,7 +3,7 @@
 use quorate_client::{Client, Error, GetOptions, Loss, Session, Txn, Update};
 use quorate_testkit::wait_until;
 
-use crate::{Result, Server};
+use super::{Result, Server};
 
 /// Waits until the lock or election `l` has `length` keys.
 pub(crate) async fn wait_for_queue(client: &Client, length: i64) {

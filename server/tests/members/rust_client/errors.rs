@@ -2,7 +2,7 @@
 
 use quorate_client::*;
 
-use crate::{Result, Server};
+use super::{Result, Server};
 
 pub(crate) async fn missing_lease_is_recognized(server: &Server) -> Result {
     let (_cluster, client) = server.start(1).await?;

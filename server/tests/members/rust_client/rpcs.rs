@@ -3,7 +3,7 @@
 use quorate_client::proto::v3electionpb::LeaderRequest;
 use quorate_client::*;
 
-use crate::{Result, Server, options};
+use super::{Result, Server, options};
 
 fn keys(kvs: &[KeyValue]) -> Vec<&str> {
     kvs.iter().map(|kv| kv.key_str().unwrap()).collect()

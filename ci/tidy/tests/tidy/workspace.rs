@@ -13,11 +13,11 @@ use crate::root;
 /// - `sim -> backup -> core`
 /// - `ctl -> net` and `bench -> net`
 ///
-/// The command-line tools share `lib/etcd-cli` and `lib/daemon`.
+/// The command-line tools share `server/etcd-cli` and `server/daemon`.
 ///
 /// `quorate-sim-clients` holds the simulator's socket-based clients, and depends on `sim`. The
-/// clients are used by `sim/server`, which simulates whole servers, and by `e2e/real`, which runs
-/// real server processes. `bench` also uses the clients and `e2e/real`.
+/// clients are used by `sim/server`, which simulates whole servers, and by `sim/real`, which runs
+/// real server processes. `bench` also uses the clients and `sim/real`.
 ///
 /// Only `sim/server` and `quorateutl` depend on the server. `quorateutl` reuses the server's disk
 /// and configuration code.
@@ -309,7 +309,7 @@ fn the_console_and_the_html_report_have_the_same_stylesheet() {
 /// Tests and checkers may repeat the texts, as independent oracles.
 #[test]
 fn the_product_takes_etcds_error_texts_from_proto() {
-    let table = std::fs::read_to_string(root().join("proto/src/internal/errors.rs")).unwrap();
+    let table = std::fs::read_to_string(root().join("core/proto/src/internal/errors.rs")).unwrap();
     let texts: Vec<_> = table.split('"').skip(1).step_by(2).collect();
     assert!(texts.contains(&"etcdserver: "));
     let product = ["cli", "client", "core", "lib", "net", "server"];

@@ -30,10 +30,10 @@ fn manual() -> Vec<PathBuf> {
 fn all_pages() -> Vec<PathBuf> {
     let others = [
         "CHANGELOG.md",
-        "client/README.md",
+        "net/client/README.md",
         "e2e/bench/README.md",
         "core/tests/etcd-bugs.md",
-        "lib/backup/README.md",
+        "server/backup/README.md",
         "e2e/chaos/README.md",
         "e2e/chaos/programs/README.md",
         "CONTRIBUTING.md",

@@ -1,4 +1,4 @@
-//! The backup writer, as a sans-IO state machine. See `lib/backup/README.md`.
+//! The backup writer, as a sans-IO state machine. See `server/backup/README.md`.
 //!
 //! Every member runs a `Monitor`, which checks the backup target. Only the leader writes backups.
 //! It first runs a `TimelineSearch` to select a timeline, which is the directory that holds the
