@@ -5,4 +5,4 @@
 //! ```
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| quorate_net::internal::fuzz_client_hello(input));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| quorate_net::tls::server_name::fuzz_client_hello(input));

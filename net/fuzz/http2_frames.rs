@@ -5,4 +5,4 @@
 //! ```
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| quorate_net::internal::fuzz_http2_frames(input));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| quorate_net::http2::inbound::fuzz_http2_frames(input));

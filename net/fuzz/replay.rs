@@ -24,12 +24,18 @@ fn certificates_passes_on_saved_inputs_and_on_each_damaged_byte() {
 
 #[test]
 fn http2_frames_passes_on_saved_inputs() {
-    replay("http2_frames", quorate_net::internal::fuzz_http2_frames);
+    replay(
+        "http2_frames",
+        quorate_net::http2::inbound::fuzz_http2_frames,
+    );
 }
 
 #[test]
 fn client_hello_passes_on_saved_inputs() {
-    replay("client_hello", quorate_net::internal::fuzz_client_hello);
+    replay(
+        "client_hello",
+        quorate_net::tls::server_name::fuzz_client_hello,
+    );
 }
 
 fn replay(name: &str, target: fn(&[u8])) {

@@ -3,7 +3,7 @@
 //! A target panics when a property is violated. Any other panic is also a bug.
 
 use bytes::BytesMut;
-use quorate_core::MemberId;
+use quorate_core::primitives::types::MemberId;
 use quorate_net::peer::{Decoder, Stream};
 use quorate_proto::raftpb::{Message, MessageType};
 

@@ -15,9 +15,9 @@
 //!
 //! ```
 //! use bytes::BytesMut;
-//! use quorate_core::MemberId;
 //! use quorate_net::peer::{Decoder, Stream};
 //! use quorate_proto::raftpb::{Message, MessageType};
+//! use quorate_core::primitives::types::MemberId;
 //!
 //! let vote = Message {
 //!     r#type: MessageType::MsgVote.into(),
@@ -41,34 +41,19 @@
     expect(deprecated, reason = "blocking tasks run immediately under madsim")
 )]
 
-#[doc(hidden)]
 pub mod client;
-#[doc(hidden)]
 pub mod diagnostics;
-mod export;
-mod forward_proxy;
-#[doc(hidden)]
+pub mod export;
+pub mod forward_proxy;
 pub mod grpc;
-#[doc(hidden)]
 pub mod half_close;
-#[doc(hidden)]
 pub mod http2;
-#[doc(hidden)]
 pub mod http_get;
-#[cfg_attr(doc, doc(hidden, alias = "unstable"))]
-pub mod internal;
-#[doc(hidden)]
-mod member_report;
-#[doc(hidden)]
+pub mod member_report;
 pub mod peer;
-mod rejections;
-#[doc(hidden)]
+pub mod rejections;
 pub mod rt;
-#[doc(hidden)]
 pub mod srv;
-#[doc(hidden)]
 pub mod text;
-#[doc(hidden)]
 pub mod tls;
-#[doc(hidden)]
 pub mod upload;

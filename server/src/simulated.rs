@@ -1,6 +1,6 @@
 //! The API through which the simulator starts, controls and observes a member under madsim.
 
-use quorate_core::internal::interface::StopReason;
+use quorate_core::protocol::interface::StopReason;
 use tokio::time::{Instant, sleep};
 
 use crate::config::Config;
@@ -19,7 +19,7 @@ pub const SHUTDOWN_TIMED_OUT: &str = "shutdown timed out";
 /// Runs a member on a simulated machine until it receives a signal or stops itself.
 pub async fn run_member<D>(config: Config, disk: D) -> Result<(), StartError>
 where
-    D: quorate_core::disk::Disk + Clone + 'static,
+    D: quorate_core::primitives::disk::Disk + Clone + 'static,
 {
     if let Some(url) = config.listen_urls().find(|url| url.scheme.is_tls()) {
         return Err(StartError::NotOffered(url.to_string()));

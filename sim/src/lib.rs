@@ -34,76 +34,20 @@
 //! ```
 #![forbid(unsafe_code)]
 
-mod case;
+pub mod case;
 pub mod embedded;
-mod engine;
-mod oracle;
+pub mod engine;
+pub mod oracle;
 mod properties;
-mod report;
-mod runtime;
+pub mod report;
+pub mod runtime;
 pub mod scenario;
-mod search;
+pub mod search;
 
-#[doc(hidden)]
-pub use self::case::points;
-pub use self::case::{load, options, plan};
-#[doc(hidden)]
-pub use self::engine::world;
-pub use self::engine::{check, run};
+// The short names that the manual shows.
+pub use self::case::load;
+pub use self::case::options;
+pub use self::case::plan;
+pub use self::engine::check;
+pub use self::engine::run;
 pub use self::oracle::history;
-#[doc(hidden)]
-pub use self::oracle::model;
-#[doc(hidden)]
-pub use self::report::debug;
-#[doc(hidden)]
-pub use self::report::evidence;
-#[doc(hidden)]
-pub use self::report::page;
-#[doc(hidden)]
-pub use self::runtime::budget;
-#[doc(hidden)]
-pub use self::runtime::clock;
-#[doc(hidden)]
-pub use self::runtime::decisions;
-#[doc(hidden)]
-pub use self::runtime::disk;
-#[doc(hidden)]
-pub use self::runtime::network;
-#[doc(hidden)]
-pub use self::runtime::random;
-#[doc(hidden)]
-pub use self::runtime::record;
-#[doc(hidden)]
-pub use self::runtime::trace;
-pub use self::runtime::version;
-#[cfg(feature = "museum")]
-#[doc(hidden)]
-pub use self::search::bugs;
-#[doc(hidden)]
-pub use self::search::cause;
-#[doc(hidden)]
-pub use self::search::crash_points;
-#[doc(hidden)]
-pub use self::search::parallel;
-#[doc(hidden)]
-pub use self::search::shrink;
-
-/// Internal: the items that only this workspace uses.
-#[cfg_attr(doc, doc(hidden, alias = "unstable"))]
-pub mod internal {
-    pub use crate::case::{deployment, options, plan};
-    pub use crate::engine::check::outcome::{Checked, Diagnosis};
-    pub use crate::engine::check::symptoms::Symptom;
-    pub use crate::engine::clients::workload::generator;
-    pub use crate::engine::run;
-    pub use crate::report::{comparison, page};
-    pub use crate::runtime::record::notes::Note;
-    pub use crate::scenario::availability::Availability;
-    pub use crate::scenario::coverage::{ArmedFault, FaultCoverage};
-    pub use crate::scenario::variants::Variant;
-    pub use crate::scenario::write::write as write_scenario;
-    #[cfg(feature = "museum")]
-    pub use crate::search::bugs;
-    pub use crate::search::{cause, guide, shrink};
-    pub use quorate_sim_search::{junit, output};
-}

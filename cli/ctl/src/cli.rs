@@ -25,7 +25,7 @@ struct Arguments {
 
 /// Parses the arguments, which exclude the binary's name, and runs the command.
 pub(crate) fn run(words: Vec<OsString>) -> Result<(), Failure> {
-    quorate_daemon::internal::install_signal_handlers()?;
+    quorate_daemon::signals::install()?;
     let usage_error = |message| Failure::raw(Exit::General, format!("Error: {message}\n"));
     let matches = match parse(words) {
         Parsed::Run { matches, .. } => matches,

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use quorate_client::Error;
 use quorate_net::client::ClientError;
-use quorate_proto::internal::errors;
+use quorate_proto::errors;
 use tonic::Code;
 
 use crate::json::Json;

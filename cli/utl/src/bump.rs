@@ -1,6 +1,6 @@
 //! Chooses the first revision of a restored or recovered cluster.
 
-use quorate_core::types::Revision;
+use quorate_core::primitives::types::Revision;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 
 use crate::failure::Failure;

@@ -8,11 +8,12 @@ use std::io::{IsTerminal as _, Write as _, stderr, stdout};
 
 use prost::Message as _;
 use quorate_backup::Moment;
-use quorate_core::apply::entry;
-use quorate_core::mvcc::{Row, View};
-use quorate_core::offline::Replay;
-use quorate_core::types::{Index, Revision};
-use quorate_etcd_cli::internal::{Cause, Change, ChangeList, ChangeTime, KeyFilter, Origin};
+use quorate_core::maintenance::offline::Replay;
+use quorate_core::primitives::types::{Index, Revision};
+use quorate_core::state::apply::entry;
+use quorate_core::store::mvcc::{Row, View};
+use quorate_etcd_cli::changes::{Cause, Change, ChangeList, ChangeTime, Origin};
+use quorate_etcd_cli::keys::KeyFilter;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::raftpb::Entry;
 

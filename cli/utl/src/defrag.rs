@@ -1,6 +1,6 @@
 //! `defrag`: rewrites a data directory's database file (`member/snap/db`) without its free pages.
 
-use quorate_core::offline;
+use quorate_core::maintenance::offline;
 use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_etcd_cli::table::size;
 

@@ -6,9 +6,9 @@
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
-use quorate_core::checkpoint::DIRECTORY;
-use quorate_core::offline::WAL_STAGING;
-use quorate_core::wal;
+use quorate_core::files::checkpoint::DIRECTORY;
+use quorate_core::files::wal;
+use quorate_core::maintenance::offline::WAL_STAGING;
 use quorate_etcd_cli::cobra::Arguments;
 
 use crate::failure::Failure;

@@ -7,11 +7,11 @@ use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_core::checkpoint::DATABASE;
-use quorate_core::disk::{DiskError, DiskErrorKind};
-use quorate_core::rejoin::{JOURNAL, Journal};
-use quorate_core::repair::Cause;
-use quorate_core::wal;
+use quorate_core::files::checkpoint::DATABASE;
+use quorate_core::files::wal;
+use quorate_core::maintenance::repair::rejoin::{JOURNAL, Journal};
+use quorate_core::primitives::disk::{DiskError, DiskErrorKind};
+use quorate_core::primitives::repair::Cause;
 use quorate_etcd_cli::cobra::Arguments;
 use quorate_etcd_cli::go::os_error;
 use quorate_server::disk::{Mapped, MmapDisk};

@@ -1,11 +1,11 @@
 //! `hashkv`: computes the `HashKV` of a database file without modifying the file.
 
 use bytes::Bytes;
-use quorate_core::checkpoint;
-use quorate_core::mvcc::{HashKv, Store};
-use quorate_core::types::Revision;
+use quorate_core::files::checkpoint;
+use quorate_core::primitives::types::Revision;
+use quorate_core::store::mvcc::{HashKv, Store};
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
-use quorate_proto::internal::errors;
+use quorate_proto::errors;
 
 use crate::failure::{Failure, integrity_error};
 use crate::files;

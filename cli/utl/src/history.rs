@@ -6,11 +6,11 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use quorate_core::lease;
-use quorate_core::offline::{Backup, Replay};
-use quorate_core::types::{Index, Term};
+use quorate_core::maintenance::offline::{Backup, Replay};
+use quorate_core::primitives::types::{Index, Term};
+use quorate_core::store::lease;
+use quorate_etcd_cli::changes::ChangeList;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
-use quorate_etcd_cli::internal::ChangeList;
 
 use crate::changes::{Query, Tracer, note};
 use crate::failure::{Failure, reject_flags};

@@ -2,7 +2,7 @@
 
 use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_etcd_cli::go::quote::unquote_prefix;
-use quorate_etcd_cli::internal::KeyFilter;
+use quorate_etcd_cli::keys::KeyFilter;
 
 use crate::failure::Failure;
 

@@ -2,7 +2,7 @@
 //! and exit codes match etcdutl 3.7.5.
 //!
 //! [`cli`] defines the subcommands, most of which have their own module. They read and write data
-//! directories through `quorate_core::offline`, and print their results through [`output`].
+//! directories through `quorate_core::maintenance::offline`, and print their results through [`output`].
 //!
 //! Unlike etcdutl, `quorateutl` never modifies a file that it only inspects, and a rejected command
 //! leaves no files behind. Log lines go to stderr in etcdutl's format.
@@ -54,7 +54,7 @@ fn report(failure: &Failure) -> ExitCode {
 }
 
 fn main() -> ExitCode {
-    if let Err(error) = quorate_daemon::internal::install_signal_handlers() {
+    if let Err(error) = quorate_daemon::signals::install() {
         return report(&Failure::general(error));
     }
     let words: Vec<OsString> = std::env::args_os().skip(1).collect();

@@ -2,10 +2,10 @@
 //!
 //! The storage formats of 3.5 to 3.7 differ only in the stored version field, which 3.5 lacks.
 
-use quorate_core::apply::entry;
-use quorate_core::disk::Disk as _;
-use quorate_core::offline::{self, OfflineError, StorageFormat};
-use quorate_core::wal;
+use quorate_core::files::wal;
+use quorate_core::maintenance::offline::{self, OfflineError, StorageFormat};
+use quorate_core::primitives::disk::Disk as _;
+use quorate_core::state::apply::entry;
 use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_proto::raftpb::EntryType;
 
@@ -212,9 +212,9 @@ fn version_required_by_wal(
 #[cfg(test)]
 mod tests {
     use prost::Message as _;
-    use quorate_core::internal::interface::{SnapshotRecord, Write};
-    use quorate_core::wal::{Metadata, Wal};
-    use quorate_core::{ClusterId, Index, MemberId, Term};
+    use quorate_core::files::wal::{Metadata, Wal};
+    use quorate_core::primitives::types::{ClusterId, Index, MemberId, Term};
+    use quorate_core::protocol::interface::{SnapshotRecord, Write};
     use quorate_proto::etcdserverpb::{DowngradeVersionTestRequest, InternalRaftRequest};
     use quorate_proto::raftpb::{ConfState, Entry, HardState};
     use quorate_server::disk::MmapDisk;

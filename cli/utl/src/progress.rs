@@ -4,7 +4,7 @@
 use std::io::{IsTerminal as _, Write as _, stderr};
 use std::time::{Duration, Instant};
 
-use quorate_core::offline::RestoreObserver;
+use quorate_core::maintenance::offline::RestoreObserver;
 
 /// Operations that finish within this time print no progress.
 const INITIAL_DELAY: Duration = Duration::from_secs(2);

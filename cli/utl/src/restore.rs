@@ -6,11 +6,13 @@
 
 use std::thread::{Scope, ScopedJoinHandle};
 
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::member::member_id;
-use quorate_core::offline::{Backup, OfflineError, Replay, RestoreObserver, RestorePlan};
-use quorate_core::types::{MemberId, Revision};
-use quorate_core::wal::Metadata;
+use quorate_core::files::checkpoint::MemberRecord;
+use quorate_core::files::wal::Metadata;
+use quorate_core::maintenance::offline::{
+    Backup, OfflineError, Replay, RestoreObserver, RestorePlan,
+};
+use quorate_core::primitives::types::{MemberId, Revision};
+use quorate_core::state::member::member_id;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 use quorate_server::config::{self, ConfigError, Url};
 use quorate_server::disk::{Mapped, MmapDisk};

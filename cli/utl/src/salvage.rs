@@ -6,10 +6,10 @@ use std::io::Write as _;
 use std::path::Path;
 
 use bytes::Bytes;
-use quorate_core::checkpoint::{DATABASE, Job};
-use quorate_core::disk::Disk as _;
-use quorate_core::salvage::{SalvageSource, salvage};
-use quorate_core::wal;
+use quorate_core::files::checkpoint::{DATABASE, Job};
+use quorate_core::files::wal;
+use quorate_core::maintenance::repair::salvage::{SalvageSource, salvage};
+use quorate_core::primitives::disk::Disk as _;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 use quorate_server::disk::{Mapped, MmapDisk};
 use sha2::{Digest as _, Sha256};

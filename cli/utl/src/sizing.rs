@@ -5,10 +5,10 @@
 //! assumptions about the store's layout. For `--nodes`, it generates a sample of Kubernetes objects
 //! and scales the result.
 
-use quorate_core::internal::volume_bytes_min;
-use quorate_core::mvcc::{Store, View};
-use quorate_core::replica::CacheBudget;
-use quorate_core::types::LeaseId;
+use quorate_core::machine::node::space::plan::volume_bytes_min;
+use quorate_core::machine::replica::CacheBudget;
+use quorate_core::primitives::types::LeaseId;
+use quorate_core::store::mvcc::{Store, View};
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 use quorate_etcd_cli::table::size;
 use quorate_etcd_cli::units::parse_size;

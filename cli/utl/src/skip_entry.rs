@@ -5,8 +5,8 @@
 //! index is harmless, and the command is idempotent.
 
 use bytes::Bytes;
-use quorate_core::apply::entry;
-use quorate_core::wal;
+use quorate_core::files::wal;
+use quorate_core::state::apply::entry;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 use quorate_proto::raftpb::{Entry, EntryType};
 

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_backup::Moment;
-use quorate_core::checkpoint::{self, DATABASE, Freshness};
-use quorate_core::disk::Content;
-use quorate_core::lease;
-use quorate_core::offline::{Backup, Replay};
+use quorate_core::files::checkpoint::{self, DATABASE, Freshness};
+use quorate_core::maintenance::offline::{Backup, Replay};
+use quorate_core::primitives::disk::Content;
+use quorate_core::store::lease;
 use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_etcd_cli::go::duration;
 use quorate_server::disk::Mapped;

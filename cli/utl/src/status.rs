@@ -1,6 +1,6 @@
 //! `snapshot status`: verifies a snapshot file and prints its hash, revision, key count and size.
 
-use quorate_core::offline;
+use quorate_core::maintenance::offline;
 use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_etcd_cli::table::size;
 

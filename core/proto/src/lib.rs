@@ -36,22 +36,14 @@
 
 #![forbid(unsafe_code)]
 
-#[cfg_attr(doc, doc(hidden))]
+#[rustfmt::skip]
+pub mod errors;
 pub mod read;
 mod records;
 mod write;
 
-#[cfg_attr(doc, doc(hidden))]
 pub use read::decode;
-#[cfg_attr(doc, doc(hidden))]
 pub use write::encode_entry;
-
-/// Internal: the items that only this workspace uses. They can change in any release.
-#[doc(hidden, alias = "unstable")]
-pub mod internal {
-    #[rustfmt::skip]
-    pub mod errors;
-}
 
 /// The etcd version that Quorate reports to clients, peers and tools.
 pub const ETCD_VERSION: &str = "3.7.5";
@@ -78,13 +70,11 @@ pub mod authpb {
 
 /// Requests that set a member's attributes, the cluster version or the downgrade state. They are
 /// replicated as normal Raft entries, not as conf changes.
-#[cfg_attr(doc, doc(hidden))]
 pub mod membershippb {
     include!(concat!(env!("OUT_DIR"), "/membershippb.rs"));
 }
 
 /// Stored leases, and the lease requests that followers forward to the leader.
-#[cfg_attr(doc, doc(hidden))]
 pub mod leasepb {
     include!(concat!(env!("OUT_DIR"), "/leasepb.rs"));
 }
@@ -100,20 +90,17 @@ pub mod v3electionpb {
 }
 
 /// WAL records, without their framing.
-#[cfg_attr(doc, doc(hidden))]
 pub mod walpb {
     include!(concat!(env!("OUT_DIR"), "/walpb.rs"));
 }
 
 /// Raft's persistent state and peer messages, with etcd's field numbers. raft-rs's own types are
 /// never serialized.
-#[cfg_attr(doc, doc(hidden))]
 pub mod raftpb {
     include!(concat!(env!("OUT_DIR"), "/raftpb.rs"));
 }
 
 /// The format of `.snap` files.
-#[cfg_attr(doc, doc(hidden))]
 pub mod snappb {
     include!(concat!(env!("OUT_DIR"), "/snappb.rs"));
 }

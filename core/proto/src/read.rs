@@ -89,13 +89,11 @@ fn decode_fallback<M: Fields>(
 /// The build script implements this trait for every message.
 pub trait Fields: Message + Default {
     /// Returns the expected encoding of the field with this tag.
-    #[doc(hidden)]
     fn wire(_tag: u32) -> Wire {
         Wire::Unknown
     }
 
     /// Decodes the contents of a message-typed field and merges them into `self`.
-    #[doc(hidden)]
     fn merge_message(&mut self, _tag: u32, _bytes: Bytes, _levels: u32) -> Result<(), Trouble> {
         Err(Trouble::Malformed)
     }
@@ -103,7 +101,6 @@ pub trait Fields: Message + Default {
 
 /// The expected protobuf encoding of a field. The `List` variants stand for repeated numeric
 /// fields, which are accepted in both packed and unpacked form.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wire {
     Unknown,
@@ -134,7 +131,6 @@ impl Wire {
 
 /// An error from the fallback decoder, which runs when prost rejects the input. The variants
 /// correspond to those of [`ReadError`].
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trouble {
     Malformed,

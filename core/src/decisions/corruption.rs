@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use quorate_proto::internal::errors;
+use quorate_proto::errors;
 
 use crate::primitives::repair::Cause;
 use crate::primitives::types::{MemberId, Revision};

@@ -1,7 +1,6 @@
 //! Work around the node: start and stop, repair, measuring disk space, and offline tools.
 
-#[doc(hidden)]
 pub mod lifecycle;
 pub mod offline;
-pub(crate) mod repair;
-pub(crate) mod space;
+pub mod repair;
+pub mod space;

@@ -34,37 +34,31 @@ pub trait Disk {
 
     /// Like [`Self::create`], but only reserves the space instead of writing zeros to it. That is
     /// faster, but makes later syncs slower.
-    #[doc(hidden, alias = "unstable")]
     fn allocate(&mut self, path: &str, length: u64) -> Result<Self::File, DiskError> {
         self.create(path, length)
     }
 
     /// Returns the free space on the volume of `directory`, if it is known.
-    #[doc(hidden, alias = "unstable")]
     fn free_bytes(&self, _directory: &str) -> Option<u64> {
         None
     }
 
     /// Checks whether space has returned that [`Self::free_bytes`] cannot see. This can be slow.
-    #[doc(hidden, alias = "unstable")]
     fn probe_free_space(&self) {}
 
     /// Returns whether two directories share their free space.
-    #[doc(hidden, alias = "unstable")]
     fn is_one_volume(&self, _directory: &str, _other: &str) -> bool {
         true
     }
 
     /// Returns the size of a file, if it exists. A disk that reports its free space must implement
     /// this method too.
-    #[doc(hidden, alias = "unstable")]
     fn file_bytes(&self, _path: &str) -> Option<u64> {
         None
     }
 
     /// Fails if another program has deleted or replaced the member's data, so that the next start
     /// would not find any further writes.
-    #[doc(hidden, alias = "unstable")]
     fn check_ownership(&self) -> Result<(), DiskError> {
         Ok(())
     }

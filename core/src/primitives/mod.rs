@@ -4,9 +4,7 @@ pub mod disk;
 pub mod error;
 pub mod repair;
 pub(crate) mod request_ids;
-#[doc(hidden)]
 pub mod sizes;
-pub(crate) mod splitmix;
-#[doc(hidden)]
+pub mod splitmix;
 pub mod sync;
 pub mod types;

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use quorate_core::availability::{Condition, Extension};
-use quorate_core::internal::interface::{Config, Input, Request, Response};
-use quorate_core::node::Recovered;
-use quorate_core::{MemberId, RequestError, Revision, Ticket};
+use quorate_core::decisions::availability::{Condition, Extension};
+use quorate_core::machine::node::Recovered;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::{MemberId, Revision, Ticket};
+use quorate_core::protocol::interface::{Config, Input, Request, Response};
 
 use crate::cluster::{Cluster, TICK, member};
 

@@ -1,10 +1,11 @@
 //! Tests the snapshots that a node streams for backups.
 
 use bytes::Bytes;
-use quorate_core::checkpoint::{self, DATABASE, SharedJob};
-use quorate_core::disk::{Disk as _, DiskFile as _};
-use quorate_core::internal::interface::{Request, Response};
-use quorate_core::{replica, wal};
+use quorate_core::files::checkpoint::{self, DATABASE, SharedJob};
+use quorate_core::files::wal;
+use quorate_core::machine::replica;
+use quorate_core::primitives::disk::{Disk as _, DiskFile as _};
+use quorate_core::protocol::interface::{Request, Response};
 
 use super::cluster::Cluster;
 
@@ -129,7 +130,7 @@ fn restart_from_wal_files(cluster: &mut Cluster) {
     };
     replica::prepare(&mut disk.files).unwrap();
     let mut log = wal::Wal::create(disk.files.clone(), options.clone(), metadata).unwrap();
-    let write = quorate_core::internal::interface::Write {
+    let write = quorate_core::protocol::interface::Write {
         entries: disk.entries.values().cloned().collect(),
         hard_state: Some(disk.hard_state),
         ..Default::default()

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_core::checkpoint::{self, DATABASE};
+use quorate_core::files::checkpoint::{self, DATABASE};
 
 use crate::cluster::Cluster;
 

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_core::internal::interface::{Input, MembersChange, Request, Response, StopReason};
-use quorate_core::node::{Node, Status};
-use quorate_core::{Index, MemberId, RequestError, Ticket};
+use quorate_core::machine::node::{Node, Status};
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::{Index, MemberId, Ticket};
+use quorate_core::protocol::interface::{Input, MembersChange, Request, Response, StopReason};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Operation;
 

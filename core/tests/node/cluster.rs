@@ -5,23 +5,26 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use prost::Message as _;
-use quorate_core::auth::TokenChange;
-use quorate_core::checkpoint::{self, DATABASE, MemberRecord, SnapshotFileWriter};
-use quorate_core::corruption::{Finding, MemberHash, PeerHash, PeerHashError};
-use quorate_core::disk::{Disk as _, DiskFile as _};
-use quorate_core::internal::interface::{
+use quorate_core::decisions::corruption::{Finding, MemberHash, PeerHash, PeerHashError};
+use quorate_core::decisions::policy::Decision;
+use quorate_core::files::checkpoint::{self, DATABASE, MemberRecord, SnapshotFileWriter};
+use quorate_core::machine::node::{
+    ForcedNewCluster, LogContents, Node, ReceivedSnapshot, RecoverError, Recovered,
+};
+use quorate_core::machine::replica::run_repairing_checkpoint;
+use quorate_core::primitives::disk::{Disk as _, DiskFile as _};
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::repair::{PeerState, ValueId, ValueQuery};
+use quorate_core::primitives::types::{
+    ClusterId, Index, MemberId, Revision, Term, Time, WriteNumber,
+};
+use quorate_core::protocol::interface::{
     Applied, Config, GatheredHashes, Input, Output, RequestIds, Response, SnapshotRecord,
     SpaceCommand, StopReason, Write,
 };
-use quorate_core::internal::run_repairing_checkpoint;
-use quorate_core::lease;
-use quorate_core::node::{
-    ForcedNewCluster, LogContents, Node, ReceivedSnapshot, RecoverError, Recovered,
-};
-use quorate_core::policy::Decision;
-use quorate_core::repair::{PeerState, ValueId, ValueQuery};
+use quorate_core::state::auth::TokenChange;
+use quorate_core::store::lease;
 use quorate_core::testing::TestDisk;
-use quorate_core::{ClusterId, Index, MemberId, RequestError, Revision, Term, Time, WriteNumber};
 use quorate_proto::raftpb;
 
 const LEARNERS_MAX: usize = 1;

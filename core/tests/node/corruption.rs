@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_core::RequestError;
-use quorate_core::checkpoint::{self, DATABASE, Job};
-use quorate_core::disk::{Disk as _, DiskFile as _};
-use quorate_core::internal::interface::{GatheredHashes, Input, Request};
-use quorate_core::mvcc::{Row, Store};
-use quorate_core::types::Revision;
+use quorate_core::files::checkpoint::{self, DATABASE, Job};
+use quorate_core::primitives::disk::{Disk as _, DiskFile as _};
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::Revision;
+use quorate_core::protocol::interface::{GatheredHashes, Input, Request};
+use quorate_core::store::mvcc::{Row, Store};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 

@@ -3,9 +3,10 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_core::internal::interface::Request;
-use quorate_core::node::Counts;
-use quorate_core::{LeaseId, mvcc};
+use quorate_core::machine::node::Counts;
+use quorate_core::primitives::types::LeaseId;
+use quorate_core::protocol::interface::Request;
+use quorate_core::store::mvcc;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request::RequestPut;
 

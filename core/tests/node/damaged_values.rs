@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use quorate_core::checkpoint::DATABASE;
-use quorate_core::error::Code;
-use quorate_core::internal::interface::{Input, Request, Response};
-use quorate_core::repair::ValueCopy;
-use quorate_core::watch::{Hub, HubConfig};
-use quorate_core::{MemberId, RequestError, Revision};
+use quorate_core::files::checkpoint::DATABASE;
+use quorate_core::primitives::error::{Code, RequestError};
+use quorate_core::primitives::repair::ValueCopy;
+use quorate_core::primitives::types::{MemberId, Revision};
+use quorate_core::protocol::interface::{Input, Request, Response};
+use quorate_core::store::watch::{Hub, HubConfig};
 use quorate_proto::etcdserverpb as pb;
 
 use super::client::{put_if_equal, put_request};

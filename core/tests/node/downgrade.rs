@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_core::checkpoint::{self, DATABASE};
-use quorate_core::internal::PurgeDelay;
-use quorate_core::internal::interface::{Input, Request};
-use quorate_core::{Index, MemberId};
+use quorate_core::files::checkpoint::{self, DATABASE};
+use quorate_core::primitives::types::{Index, MemberId};
+use quorate_core::protocol::interface::{Input, PurgeDelay, Request};
 use quorate_proto::membershippb::DowngradeInfoSetRequest;
 
 use super::cluster::Cluster;
@@ -83,7 +82,7 @@ fn cluster_version_is_set_with_a_v2_request_while_a_member_runs_etcd_3_4() {
     cluster.report_versions([(other, "3.4.16"), (last, "3.5.0")]);
     cluster.run_until("version 3.4", |it| version(it).as_deref() == Some("3.4.0"));
     for (_, entry) in cluster.disks[&leader].entries.range(first.0..) {
-        let request = quorate_core::apply::entry::read(entry.payload()).unwrap();
+        let request = quorate_core::state::apply::entry::read(entry.payload()).unwrap();
         assert!(request.is_none_or(|request| request.cluster_version_set.is_none()));
     }
     cluster.report_versions([(other, "3.5.0"), (last, "3.5.0")]);

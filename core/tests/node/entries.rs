@@ -2,7 +2,7 @@
 //! Go's decoder.
 
 use bytes::Bytes;
-use quorate_core::apply::entry;
+use quorate_core::state::apply::entry;
 use quorate_proto::raftpb::Entry;
 
 use super::cluster::Cluster;

@@ -7,9 +7,9 @@
 
 use bytes::Bytes;
 use expect_test::expect;
-use quorate_core::checkpoint::bolt::{Database, MemoryFile, Written};
-use quorate_core::checkpoint::{self, Contents, load};
-use quorate_core::mvcc::Row;
+use quorate_core::files::checkpoint::bolt::{Database, MemoryFile, Written};
+use quorate_core::files::checkpoint::{self, Contents, load};
+use quorate_core::store::mvcc::Row;
 
 const SINGLE: &[u8] = include_bytes!("../data/etcd-3.7.1-single.db.gz");
 const THREE_M1: &[u8] = include_bytes!("../data/etcd-3.7.1-three-m1.db.gz");

@@ -2,8 +2,8 @@
 //! cluster.
 
 use bytes::Bytes;
-use quorate_core::internal::interface::Request;
-use quorate_core::{Index, MemberId};
+use quorate_core::primitives::types::{Index, MemberId};
+use quorate_core::protocol::interface::Request;
 use quorate_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType};
 
 use super::cluster::Cluster;

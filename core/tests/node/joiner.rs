@@ -1,11 +1,11 @@
 //! Drives the rejoin protocol for a member of a [`Cluster`] that has lost its disk.
 
-use quorate_core::checkpoint::DIRECTORY;
-use quorate_core::internal::interface::Input;
-use quorate_core::lease;
-use quorate_core::node::Recovered;
-use quorate_core::rejoin::{Joiner, Journal, Settings, Step};
-use quorate_core::repair::Cause;
+use quorate_core::files::checkpoint::DIRECTORY;
+use quorate_core::machine::node::Recovered;
+use quorate_core::maintenance::repair::rejoin::{Joiner, Journal, Settings, Step};
+use quorate_core::primitives::repair::Cause;
+use quorate_core::protocol::interface::Input;
+use quorate_core::store::lease;
 use quorate_core::testing::TestDisk;
 
 use super::cluster::{Cluster, Disk, member};
@@ -43,7 +43,10 @@ impl Cluster {
                 .ids()
                 .into_iter()
                 .find(|id| member(*id).peer_urls == *urls)?;
-            let (ticket, request) = (quorate_core::Ticket(0), Box::new(request.clone()));
+            let (ticket, request) = (
+                quorate_core::primitives::types::Ticket(0),
+                Box::new(request.clone()),
+            );
             let is_at_address = waiting.is_at_address;
             self.handle(
                 id,

@@ -4,9 +4,9 @@ use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::LeaseId;
-use quorate_core::checkpoint::DATABASE;
-use quorate_core::internal::interface::{Config, Input, MemoryPressure, Request, Response};
+use quorate_core::files::checkpoint::DATABASE;
+use quorate_core::primitives::types::LeaseId;
+use quorate_core::protocol::interface::{Config, Input, MemoryPressure, Request, Response};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Operation;
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use quorate_core::MemberId;
-use quorate_core::availability::Condition;
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::internal::interface::{Input, MembersChange, Request};
+use quorate_core::decisions::availability::Condition;
+use quorate_core::files::checkpoint::MemberRecord;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::{Input, MembersChange, Request};
 
 use crate::availability::{CUT, SECOND, cluster, mixed_cluster};
 use crate::cluster::{Cluster, TICK, member};

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::internal::interface::{Input, Request, Response};
-use quorate_core::{LeaseId, MemberId, RequestError, Time};
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::{LeaseId, MemberId, Time};
+use quorate_core::protocol::interface::{Input, Request, Response};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;
 

@@ -37,10 +37,11 @@ mod v2;
 
 use std::time::Duration;
 
-use quorate_core::internal::interface::{Input, Request, Response};
-use quorate_core::lease;
-use quorate_core::node::{LogContents, Recovered};
-use quorate_core::{Index, MemberId, RequestError, Term};
+use quorate_core::machine::node::{LogContents, Recovered};
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::{Index, MemberId, Term};
+use quorate_core::protocol::interface::{Input, Request, Response};
+use quorate_core::store::lease;
 use quorate_proto::raftpb;
 
 use cluster::Cluster;

@@ -3,10 +3,12 @@
 
 use std::time::Duration;
 
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::internal::interface::{Input, MembersChange, Request, Response};
-use quorate_core::node::Recovered;
-use quorate_core::{MemberId, RequestError, lease};
+use quorate_core::files::checkpoint::MemberRecord;
+use quorate_core::machine::node::Recovered;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::{Input, MembersChange, Request, Response};
+use quorate_core::store::lease;
 use quorate_proto::etcdserverpb as pb;
 
 use super::cluster::{Cluster, member};

@@ -4,19 +4,20 @@
 use std::collections::BTreeMap;
 use std::io::Read as _;
 
-use quorate_core::apply::Correction;
-use quorate_core::checkpoint::{
+use quorate_core::files::checkpoint::{
     self, Contents, DATABASE, DIRECTORY, Freshness, MemberRecord, SnapshotFileWriter,
 };
-use quorate_core::disk::{Disk as _, DiskFile as _};
-use quorate_core::internal::interface::{Input, Write};
-use quorate_core::internal::{V2Policy, open_with};
-use quorate_core::node::{LogContents, Recovered};
-use quorate_core::offline::{self, Survivor};
-use quorate_core::replica::OpenError;
-use quorate_core::replica::{self, Opened, Replica, Work};
+use quorate_core::files::wal;
+use quorate_core::machine::node::{LogContents, Recovered};
+use quorate_core::machine::replica::{self, OpenError, Opened, Replica, Work, open_with};
+use quorate_core::maintenance::offline::{self, Survivor};
+use quorate_core::primitives::disk::{Disk as _, DiskFile as _};
+use quorate_core::primitives::types::{Index, MemberId, Term};
+use quorate_core::protocol::interface::{Input, Write};
+use quorate_core::state::apply::Correction;
+use quorate_core::state::apply::v2_data::V2Policy;
+use quorate_core::store::lease;
 use quorate_core::testing::TestDisk;
-use quorate_core::{Index, MemberId, Term, lease, wal};
 use quorate_proto::raftpb::{self, ConfChange, ConfChangeType, ConfState, Entry, HardState};
 use quorate_proto::{decode, snappb};
 
@@ -187,7 +188,7 @@ fn assert_runs_with_etcds_members(fixture: &Fixture, disk: &TestDisk) {
         "{name}: one of three voters became leader without a quorum"
     );
     assert_eq!(node.conf_state(), fixture.conf_state(), "{name}");
-    let expected = quorate_core::member::Membership::restore(fixture.members(), Vec::new());
+    let expected = quorate_core::state::member::Membership::restore(fixture.members(), Vec::new());
     assert_eq!(*node.status().members, expected.to_proto(), "{name}");
 }
 
@@ -454,7 +455,7 @@ fn a_snapshot_from_an_etcd_leader_is_reconciled_and_survives_a_restart() {
 
 /// Returns a Raft log that bootstraps member 1 and then contains `changes`.
 fn log_with_changes(changes: &[ConfChange], commit: u64) -> LogContents {
-    let first = quorate_core::member::bootstrap_change(&member(1));
+    let first = quorate_core::state::member::bootstrap_change(&member(1));
     let entries = (1..).zip([&first].into_iter().chain(changes));
     let entries = entries.map(|(index, change)| Entry::conf_change(1, index, change));
     LogContents {
@@ -563,7 +564,7 @@ fn old_and_new_members_publish_with_a_v2_request_in_a_3_4_cluster() {
     cluster.handle(2, Input::PeerVersion { member, version });
     cluster.wait_until_published(2);
     for entry in cluster.disks[&local_id.0].entries.values() {
-        let request = quorate_core::apply::entry::read(entry.payload()).unwrap();
+        let request = quorate_core::state::apply::entry::read(entry.payload()).unwrap();
         assert!(request.is_none_or(|request| request.cluster_member_attr_set.is_none()));
     }
 }
@@ -573,7 +574,7 @@ fn the_wal_of_etcd_3_5_can_be_purged_before_the_first_checkpoint() {
     let (mut disk, id) = (PROMOTED.disk(), PROMOTED.id("n1"));
     let (recovered, mut replica) = open(&disk).unwrap();
     let mut cluster = run_without_peers(&disk, id, recovered);
-    let space = quorate_core::internal::DiskSpace {
+    let space = quorate_core::protocol::interface::DiskSpace {
         closed_segments: 1 << 20,
         segment_max: 4096,
         ..Default::default()

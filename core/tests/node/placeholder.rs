@@ -1,13 +1,13 @@
 //! Tests the empty `db` file that a member has before its first checkpoint.
 
-use quorate_core::checkpoint::{self, DATABASE, DIRECTORY, Freshness};
-use quorate_core::disk::Disk as _;
-use quorate_core::rejoin::cause_of_opened;
-use quorate_core::repair::Cause;
-use quorate_core::replica::{Opened, open};
+use quorate_core::files::checkpoint::{self, DATABASE, DIRECTORY, Freshness};
+use quorate_core::files::wal::{self, Metadata};
+use quorate_core::machine::replica::{Opened, open};
+use quorate_core::maintenance::repair::rejoin::cause_of_opened;
+use quorate_core::primitives::disk::Disk as _;
+use quorate_core::primitives::repair::Cause;
+use quorate_core::primitives::types::{ClusterId, MemberId};
 use quorate_core::testing::{Loss, TestDisk};
-use quorate_core::types::{ClusterId, MemberId};
-use quorate_core::wal::{self, Metadata};
 
 use super::cluster::Cluster;
 

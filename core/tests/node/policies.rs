@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
-use quorate_core::policy::Step;
-use quorate_core::{MemberId, RequestError};
+use quorate_core::decisions::policy::Step;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::MemberId;
 
 use super::cluster::{Cluster, TICK};
 use super::members::{add, promote};

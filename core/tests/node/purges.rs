@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_core::internal::PurgeDelay;
-use quorate_core::internal::interface::Request;
+use quorate_core::protocol::interface::{PurgeDelay, Request};
 
 use crate::cluster::Cluster;
 

@@ -3,8 +3,8 @@
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use quorate_core::RequestError;
-use quorate_core::internal::interface::{Input, Response};
+use quorate_core::primitives::error::RequestError;
+use quorate_core::protocol::interface::{Input, Response};
 use quorate_proto::etcdserverpb::{self as pb, request_op::Request as Operation};
 use quorate_proto::raftpb;
 

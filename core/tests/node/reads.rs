@@ -1,8 +1,9 @@
 //! Tests that queries which bypass the Raft log are linearizable: they observe every write
 //! acknowledged before they started.
 
-use quorate_core::internal::interface::{Request, Response};
-use quorate_core::{LeaseId, MemberId, RequestError};
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::{LeaseId, MemberId};
+use quorate_core::protocol::interface::{Request, Response};
 use quorate_proto::etcdserverpb as pb;
 
 use super::client::Reply;

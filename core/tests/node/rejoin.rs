@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use quorate_core::checkpoint::DATABASE;
-use quorate_core::disk::{Disk as _, DiskFile as _};
-use quorate_core::internal::interface::StopReason;
-use quorate_core::node::{LogContents, Recovered};
-use quorate_core::repair::Cause;
-use quorate_core::{Term, lease};
+use quorate_core::files::checkpoint::DATABASE;
+use quorate_core::machine::node::{LogContents, Recovered};
+use quorate_core::primitives::disk::{Disk as _, DiskFile as _};
+use quorate_core::primitives::repair::Cause;
+use quorate_core::primitives::types::Term;
+use quorate_core::protocol::interface::StopReason;
+use quorate_core::store::lease;
 use quorate_proto::etcdserverpb as pb;
 
 use super::cluster::{Cluster, Disk, member};

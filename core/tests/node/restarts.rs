@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_core::MemberId;
-use quorate_core::internal::interface::{Input, Output, Request};
-use quorate_core::node::Node;
+use quorate_core::machine::node::Node;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::{Input, Output, Request};
 use quorate_proto::{etcdserverpb as pb, raftpb};
 
 use crate::cluster::Cluster;

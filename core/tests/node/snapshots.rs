@@ -1,15 +1,15 @@
 //! Tests that the leader sends a snapshot to a follower if the entries that the follower needs have
 //! been purged.
 
-use quorate_core::auth::Identity;
-use quorate_core::checkpoint::DATABASE;
-use quorate_core::internal::interface::{Input, Request};
-use quorate_core::lease;
-use quorate_core::node::Recovered;
-use quorate_core::replica::verify_checkpoint;
-use quorate_core::types::Revision;
-use quorate_core::watch::{Hub, HubConfig};
-use quorate_core::{Index, LeaseId, MemberId, RequestError};
+use quorate_core::files::checkpoint::DATABASE;
+use quorate_core::machine::node::Recovered;
+use quorate_core::machine::replica::verify_checkpoint;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::{Index, LeaseId, MemberId, Revision};
+use quorate_core::protocol::interface::{Input, Request};
+use quorate_core::state::auth::Identity;
+use quorate_core::store::lease;
+use quorate_core::store::watch::{Hub, HubConfig};
 use quorate_proto::authpb::UserAddOptions;
 use quorate_proto::{etcdserverpb as pb, raftpb};
 

@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
-use quorate_core::MemberId;
-use quorate_core::RequestError;
-use quorate_core::availability::Condition;
-use quorate_core::checkpoint::DATABASE;
-use quorate_core::disk::Disk as _;
-use quorate_core::internal::interface::{
-    Input, MembersChange, MemoryPressure, Request, SpaceCommand,
+use quorate_core::decisions::availability::Condition;
+use quorate_core::files::checkpoint::DATABASE;
+use quorate_core::machine::node::space::Shortage;
+use quorate_core::machine::node::space::plan::SpaceState;
+use quorate_core::primitives::disk::Disk as _;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::{
+    DiskSpace, Input, MembersChange, MemoryPressure, PurgeDelay, Request, SpaceCommand,
 };
-use quorate_core::internal::{DiskSpace, PurgeDelay, Shortage, SpaceState};
 use quorate_proto::etcdserverpb as pb;
 
 use super::availability::{CUT, cluster, cluster_with};
@@ -436,7 +437,10 @@ fn defragment_waits_for_the_replaced_checkpoint_which_its_readers_must_release()
     );
     let started = cluster.checkpoints.len();
     cluster.put(1, "key", "2").unwrap();
-    let (ticket, request) = (quorate_core::types::Ticket(u64::MAX), Request::Checkpoint);
+    let (ticket, request) = (
+        quorate_core::primitives::types::Ticket(u64::MAX),
+        Request::Checkpoint,
+    );
     cluster.handle(1, Input::Request { ticket, request });
     cluster.run_steps(5);
     assert!(!cluster.space_commands.contains(&release));

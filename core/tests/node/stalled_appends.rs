@@ -1,6 +1,6 @@
 //! A leader whose heartbeats arrive, but whose appends do not. All times are virtual.
 
-use quorate_core::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 use crate::availability::{CUT, SECOND, cluster, mixed_cluster};
 use crate::cluster::Cluster;

@@ -3,9 +3,9 @@
 //! remedy.
 
 use bytes::Bytes;
-use quorate_core::Index;
+use quorate_core::files::wal;
+use quorate_core::primitives::types::Index;
 use quorate_core::testing::TestDisk;
-use quorate_core::wal;
 use quorate_proto::raftpb::Entry;
 
 use super::cluster::{Cluster, Disk};

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use quorate_sim::random::{Purpose, Stream};
+use quorate_sim::runtime::random::{Purpose, Stream};
 use quorate_sim::scenario::chaos::{Fault, Kind, Node, Traffic, Trigger};
 
 /// The faults that make a member or the cluster unusable for a while. A wave has only one, so that

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_sim::parallel::parallel_for_each;
 use quorate_sim::scenario::chaos::{Kind, Script};
+use quorate_sim::search::parallel::parallel_for_each;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 

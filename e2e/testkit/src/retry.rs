@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_proto::internal::errors;
+use quorate_proto::errors;
 use tonic::Status;
 
 /// The timeout for waits in tests. Its only purpose is to end a test that would otherwise hang. A

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use quorate_core::disk::Disk;
-use quorate_core::internal::interface::Write;
-use quorate_core::types::WriteNumber;
-use quorate_core::wal;
+use quorate_core::files::wal;
+use quorate_core::primitives::disk::Disk;
+use quorate_core::primitives::types::WriteNumber;
+use quorate_core::protocol::interface::Write;
 use quorate_proto::raftpb::{Entry, HardState};
 use quorate_proto::{encode_entry, etcdserverpb as pb};
 

@@ -2,7 +2,7 @@
 
 use std::str::Utf8Error;
 
-use quorate_proto::internal::errors;
+use quorate_proto::errors;
 use tonic::{Code, Status};
 
 /// The text of the [`Error::LeaseKeepAliveError`] for a missing lease, as in `etcd-client`.

@@ -128,7 +128,6 @@ impl transport::Connection for Connection {
 
 impl Endpoint {
     /// Returns this endpoint, to be reached directly even if `HTTPS_PROXY` is set.
-    #[doc(hidden, alias = "unstable")]
     #[must_use]
     pub fn without_proxy(self) -> Self {
         Self {

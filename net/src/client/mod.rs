@@ -21,7 +21,6 @@ use tonic::transport::Channel;
 pub use channel::MemberChannel;
 pub use endpoint::{Endpoint, EndpointError};
 pub use error::ClientError;
-#[doc(hidden)]
 pub use quorate_client::raw::{CreateQueue, History, RetryLog};
 pub use raw::User;
 pub use security::Security;
@@ -174,5 +173,8 @@ impl Client {
 /// Returns whether `member` is a learner that replaces a voter whose data was lost. Such a learner
 /// promotes itself once it has caught up.
 pub fn is_rejoining(member: &quorate_proto::etcdserverpb::Member) -> bool {
-    member.is_learner && quorate_core::repair::is_rejoining_voter(quorate_core::MemberId(member.id))
+    member.is_learner
+        && quorate_core::primitives::repair::is_rejoining_voter(
+            quorate_core::primitives::types::MemberId(member.id),
+        )
 }

@@ -39,7 +39,6 @@ impl Watches<'_> {
     }
 
     /// Returns only complete responses to a watcher that has the `fragment` option.
-    #[doc(hidden, alias = "unstable")]
     #[must_use]
     pub fn merging_fragments(mut self) -> Self {
         self.raw = self.raw.merging_fragments();
@@ -62,13 +61,11 @@ impl Watches<'_> {
     }
 
     /// Returns whether a watcher has ever resumed on a new stream.
-    #[doc(hidden, alias = "unstable")]
     pub fn has_resumed(&self) -> bool {
         self.raw.has_resumed()
     }
 
     /// Like [`Self::next`], but also returns the response that confirms a watcher's creation.
-    #[doc(hidden, alias = "unstable")]
     pub async fn next_or_created(
         &mut self,
     ) -> Result<(Vec<usize>, pb::WatchResponse), ClientError> {

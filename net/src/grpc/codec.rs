@@ -8,7 +8,7 @@ use std::marker::PhantomData;
 
 use bytes::Buf as _;
 use prost::Message;
-use quorate_core::error::RequestError;
+use quorate_core::primitives::error::RequestError;
 use quorate_proto::read::{Fields, ReadError, decode};
 use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
 use quorate_client::transport::BytesCodec;
-use quorate_core::error::RequestError;
+use quorate_core::primitives::error::RequestError;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::read::{Fields as _, LEVELS_MAX, ReadError, Trouble, decode};

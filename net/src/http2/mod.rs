@@ -5,9 +5,9 @@
 
 mod frame;
 mod hpack;
-pub(crate) mod inbound;
+pub mod inbound;
 mod outbound;
-pub(crate) mod stream;
+pub mod stream;
 
 use std::sync::Arc;
 

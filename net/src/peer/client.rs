@@ -11,8 +11,8 @@ use http::{HeaderValue, Method, Request, StatusCode, Uri};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Body;
 use prost::Message as _;
-use quorate_core::repair::{PeerState, RejoinRequest, ValueCopy, ValueId};
-use quorate_core::{ClusterId, LeaseId, MemberId, Revision};
+use quorate_core::primitives::repair::{PeerState, RejoinRequest, ValueCopy, ValueId};
+use quorate_core::primitives::types::{ClusterId, LeaseId, MemberId, Revision};
 use quorate_proto::{decode, etcdserverpb as pb, leasepb};
 use thiserror::Error;
 use tokio::time::timeout;
@@ -156,7 +156,6 @@ impl PeerClient {
     }
 
     /// Like [`Self::members`], with everything that the response contains.
-    #[doc(hidden, alias = "unstable")]
     pub async fn describe_members(&self, endpoint: &Endpoint) -> Result<PeerMembers, CallError> {
         let response = self.get(endpoint, "/members").await?;
         let number = |name| parse_hex(response.headers.get(name)?.to_str().ok()?);

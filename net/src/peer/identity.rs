@@ -10,9 +10,9 @@
 //! ```
 
 use http::{HeaderMap, HeaderName, HeaderValue};
-use quorate_core::member::member_id;
-use quorate_core::{ClusterId, MemberId};
-use quorate_proto::internal::errors;
+use quorate_core::primitives::types::{ClusterId, MemberId};
+use quorate_core::state::member::member_id;
+use quorate_proto::errors;
 
 /// The etcd version that this member reports. Peers reject versions that are too old for them.
 pub const SERVER_VERSION: &str = quorate_proto::ETCD_VERSION;

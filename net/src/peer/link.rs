@@ -7,7 +7,7 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use quorate_core::MemberId;
+use quorate_core::primitives::types::MemberId;
 use quorate_proto::raftpb::{Message, MessageType};
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;

@@ -10,7 +10,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, StatusCode};
 use http_body_util::Full;
 use prost::Message as _;
-use quorate_core::MemberId;
+use quorate_core::primitives::types::MemberId;
 use quorate_proto::raftpb::Message;
 use tokio::sync::Notify;
 

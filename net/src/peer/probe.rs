@@ -13,7 +13,7 @@ use http::{Method, StatusCode};
 use http_body_util::Full;
 use jiff::{SignedDuration, Timestamp};
 use prost::Message as _;
-use quorate_core::MemberId;
+use quorate_core::primitives::types::MemberId;
 use quorate_proto::raftpb::{Message, MessageType};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until, timeout};

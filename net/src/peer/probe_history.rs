@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quorate_core::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 /// The number of probes in a minute.
 const WINDOW: usize = 15;

@@ -9,7 +9,7 @@ use futures_util::FutureExt;
 use http::{Method, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Frame, Incoming};
-use quorate_core::MemberId;
+use quorate_core::primitives::types::MemberId;
 use quorate_proto::raftpb::Message;
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{info, warn};

@@ -10,7 +10,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use quorate_core::LeaseId;
+use quorate_core::primitives::types::LeaseId;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 

@@ -279,7 +279,7 @@ mod tests {
 
     use futures_util::FutureExt;
     use http_body_util::BodyExt;
-    use quorate_core::MemberId;
+    use quorate_core::primitives::types::MemberId;
     use quorate_proto::raftpb::MessageType;
 
     use super::super::codec::Decoder;

@@ -17,8 +17,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use http::{HeaderMap, HeaderValue};
-use quorate_core::internal::interface::Peer;
-use quorate_core::{LeaseId, MemberId};
+use quorate_core::primitives::types::{LeaseId, MemberId};
+use quorate_core::protocol::interface::Peer;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;
 use tokio::runtime::Handle;
@@ -125,7 +125,6 @@ impl Transport {
     }
 
     /// Like [`Self::new`], but keeps the Raft streams apart from all other work.
-    #[doc(hidden, alias = "unstable")]
     pub fn with_runtimes(
         identity: Identity,
         config: TransportConfig,
@@ -164,7 +163,6 @@ impl Transport {
 
     /// Sets the callback for a peer that is older than etcd 3.5. The callback gets that peer's
     /// version before any of its messages are delivered, and must not block.
-    #[doc(hidden, alias = "unstable")]
     pub fn on_legacy_peer(&self, callback: impl Fn(MemberId, &str) + Send + Sync + 'static) {
         self.shared
             .on_legacy_peer
@@ -312,7 +310,6 @@ impl Transport {
     }
 
     /// Fails the transfers of snapshots before `index`, which frees their data.
-    #[doc(hidden, alias = "unstable")]
     pub fn cancel_snapshots_before(&self, index: u64) {
         self.snapshot_index_min.send_replace(index);
     }
@@ -327,7 +324,6 @@ impl Transport {
     }
 
     /// Returns the results of the recent probes of each peer.
-    #[doc(hidden, alias = "unstable")]
     pub fn probe_summaries(&self) -> Vec<ProbeSummary> {
         let peers = self.lock();
         let links = peers.members.values();
@@ -336,7 +332,6 @@ impl Transport {
 
     /// Waits until a link has become active or inactive since the previous call. Only one task may
     /// wait.
-    #[doc(hidden, alias = "unstable")]
     pub async fn activity_changed(&self) {
         self.shared.activity.notified().await;
     }

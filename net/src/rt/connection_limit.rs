@@ -75,7 +75,6 @@ impl ConnectionLimit {
     }
 
     /// Returns the used fraction of the limit.
-    #[doc(hidden, alias = "unstable")]
     pub fn usage(&self) -> f64 {
         1.0 - self.permits.available_permits() as f64 / self.connections_max as f64
     }

@@ -25,6 +25,8 @@ pub use self::listen::{ListenOptions, listen};
 pub(crate) use self::real as runtime;
 #[cfg(not(madsim))]
 pub use self::real::SocketFile;
+pub use self::runtime::bind_tcp;
+pub use self::runtime::shutdown_write;
 pub use self::runtime::{
     Bound, Detached, Executor, JoinSet, TcpListener, TcpStream, Timer, attach, detach,
     limit_unsent_bytes, timeout_at,
@@ -41,11 +43,10 @@ pub async fn dial(address: &str) -> std::io::Result<TcpStream> {
 }
 
 /// Returns `value`, a batch size or a limit. Under madsim, the seed can lower it as far as `min`.
-#[doc(hidden)]
 #[inline]
 pub fn tunable(name: &str, value: usize, min: usize) -> usize {
     match cfg!(madsim) {
-        true => quorate_core::sizes::Size::new(name, value)
+        true => quorate_core::primitives::sizes::Size::new(name, value)
             .at_least(min)
             .get(),
         false => value,

@@ -22,7 +22,7 @@ mod names;
 mod pem;
 pub mod self_signed;
 mod server;
-pub(crate) mod server_name;
+pub mod server_name;
 mod suites;
 #[cfg(test)]
 mod tests;
@@ -36,10 +36,10 @@ pub use tokio_rustls::server::TlsStream as ServerStream;
 
 pub use self::certificate::PeerCertificate;
 pub use self::client::ClientTls;
+pub use self::go_errors::is_expired;
 pub(crate) use self::go_errors::is_not_tls;
 pub use self::go_errors::{is_alert, reason};
 pub use self::info::{TlsError, TlsInfo, TlsVersion};
 pub use self::server::{Accepted, HANDSHAKE_TIMEOUT, ServerTls};
 pub use self::validity::Validity;
-#[doc(hidden)]
 pub use self::x509::fuzz::fuzz_certificates;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message as _;
-use quorate_core::{ClusterId, LeaseId, MemberId, Revision};
+use quorate_core::primitives::types::{ClusterId, LeaseId, MemberId, Revision};
 use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
 use quorate_net::grpc::etcdserverpb::lease_client::LeaseClient;
 use quorate_net::peer::{Endpoint, PeerEvent};

@@ -4,7 +4,8 @@ use std::sync::Mutex;
 
 use bytes::Bytes;
 use hyper::body::Body;
-use quorate_core::{LeaseId, MemberId, RequestError, Revision};
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::{LeaseId, MemberId, Revision};
 use quorate_net::peer::{IncomingSnapshot, LocalNode, Versions};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;

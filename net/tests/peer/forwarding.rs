@@ -2,8 +2,8 @@
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use quorate_core::internal::interface::Peer;
-use quorate_core::{LeaseId, MemberId};
+use quorate_core::primitives::types::{LeaseId, MemberId};
+use quorate_core::protocol::interface::Peer;
 use quorate_net::peer::CallError;
 use quorate_net::peer::limits::RENEWALS_MAX;
 use tokio::io::AsyncWriteExt as _;

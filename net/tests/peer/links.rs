@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::MemberId;
+use quorate_core::primitives::types::MemberId;
 use quorate_net::peer::PeerEvent;
 use quorate_net::peer::limits::{
     IO_TIMEOUT, PIPELINE_MESSAGES_MAX, SEND_QUEUE_MESSAGES_MAX, STREAM_HEARTBEAT,

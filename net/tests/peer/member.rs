@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::internal::interface::Peer;
-use quorate_core::{ClusterId, MemberId};
+use quorate_core::primitives::types::{ClusterId, MemberId};
+use quorate_core::protocol::interface::Peer;
 use quorate_net::peer::{
     Endpoint, Identity, PeerClient, PeerEvent, PeerStatus, Service, Transport, TransportConfig,
 };

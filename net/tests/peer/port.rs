@@ -1,6 +1,6 @@
 //! Tests of the peer port's HTTP responses to valid and invalid requests.
 
-use quorate_core::{ClusterId, LeaseId, MemberId, Revision};
+use quorate_core::primitives::types::{ClusterId, LeaseId, MemberId, Revision};
 use quorate_net::peer::CallError;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_core::internal::interface::Peer;
-use quorate_core::{ClusterId, MemberId};
-use quorate_net::internal::ProbeSummary;
+use quorate_core::primitives::types::{ClusterId, MemberId};
+use quorate_core::protocol::interface::Peer;
+use quorate_net::peer::probe_history::ProbeSummary;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_core::MemberId;
+use quorate_core::primitives::types::MemberId;
 use quorate_net::peer::{PeerEvent, TransportConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};

@@ -59,33 +59,19 @@ mod segment;
 mod storage;
 mod store;
 mod timestamps;
-#[cfg_attr(doc, doc(hidden))]
 pub mod writer;
 
-#[cfg_attr(doc, doc(hidden))]
 pub use catalog::{Catalog, Cluster, Timeline};
-#[cfg_attr(doc, doc(hidden))]
 pub use head::Heads;
-#[cfg_attr(doc, doc(hidden))]
 pub use inventory::{Inventory, Summary};
-#[cfg_attr(doc, doc(hidden))]
 pub use marker::Marker;
-#[cfg_attr(doc, doc(hidden))]
 pub use moment::Moment;
-#[cfg_attr(doc, doc(hidden))]
 pub use object::{Kind, Object, segment_path, snapshot_path};
-#[cfg_attr(doc, doc(hidden))]
 pub use plan::{Plan, RestoreError};
-#[cfg_attr(doc, doc(hidden))]
 pub use recipe::{NoRecipe, Recipe, RestorePoint};
-#[cfg_attr(doc, doc(hidden))]
 pub use restore::{Restore, RestoredState, SnapshotVerifier};
-#[cfg_attr(doc, doc(hidden))]
 pub use segment::{Builder, Damaged, Mark, Segment, check_digest};
 #[cfg(feature = "storage")]
-#[cfg_attr(doc, doc(hidden))]
 pub use storage::{BackupTarget, Upload};
-#[cfg_attr(doc, doc(hidden))]
 pub use store::{BackupTargetError, ObjectStore};
-#[cfg_attr(doc, doc(hidden))]
 pub use timestamps::{ClockReading, Observation};

@@ -77,7 +77,6 @@ impl Object {
     }
 
     /// Returns the end of the public key that the object is encrypted to, if it is encrypted.
-    #[doc(hidden, alias = "unstable")]
     pub fn key_id(&self) -> Option<&str> {
         label::key_id(&self.path)
     }

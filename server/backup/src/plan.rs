@@ -201,7 +201,6 @@ impl Plan {
 
     /// Returns a lower bound on the time of an entry in the last selected segment, if the entry's
     /// timestamp is imprecise.
-    #[doc(hidden, alias = "unstable")]
     pub fn earliest_time_of(&self, index: u64) -> Option<Moment> {
         let window = self.windows.iter().find(|it| it.contains(index))?;
         Some(Moment(window.since))

@@ -4,9 +4,9 @@
 use std::fmt::Display;
 
 use bytes::Bytes;
-use quorate_core::disk::Content;
-use quorate_core::lease;
-use quorate_core::offline::Replay;
+use quorate_core::maintenance::offline::Replay;
+use quorate_core::primitives::disk::Content;
+use quorate_core::store::lease;
 use sha2::{Digest as _, Sha256};
 
 use crate::moment::Moment;

@@ -26,21 +26,10 @@
 //! ```
 #![forbid(unsafe_code)]
 
-#[cfg_attr(doc, doc(hidden))]
 pub mod http_endpoints;
-#[cfg_attr(doc, doc(hidden))]
 pub mod log;
-#[cfg_attr(doc, doc(hidden))]
 pub mod notify;
-#[cfg_attr(doc, doc(hidden))]
 pub mod open_files;
 #[cfg(not(madsim))]
-#[cfg_attr(doc, doc(hidden))]
 pub mod profile;
-mod signals;
-
-/// Internal: the items that only this workspace uses. They can change in any release.
-#[doc(hidden, alias = "unstable")]
-pub mod internal {
-    pub use crate::signals::{install as install_signal_handlers, use_graceful_shutdown};
-}
+pub mod signals;

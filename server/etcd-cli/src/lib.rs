@@ -14,22 +14,10 @@
 //! `quorate-client`, `quorate_server::embed` and `quorate-sim`.
 #![forbid(unsafe_code)]
 
-mod changes;
-#[cfg_attr(doc, doc(hidden))]
+pub mod changes;
 pub mod cobra;
-#[doc(hidden)]
 pub mod config_file;
-#[cfg_attr(doc, doc(hidden))]
 pub mod go;
-mod keys;
-#[cfg_attr(doc, doc(hidden))]
+pub mod keys;
 pub mod table;
-#[doc(hidden)]
 pub mod units;
-
-/// Internal: the items that only this workspace uses. They can change in any release.
-#[doc(hidden, alias = "unstable")]
-pub mod internal {
-    pub use crate::changes::{Cause, Change, ChangeList, ChangeTime, Origin};
-    pub use crate::keys::{KeyFilter, escape_for_terminal, is_namespaced_resource};
-}

@@ -12,7 +12,7 @@ mod policy;
 mod probe;
 mod reclaim;
 
-use quorate_core::internal::Footprint;
+use quorate_core::store::request::footprint::Footprint;
 use quorate_net::rt::tunable;
 
 pub(crate) use self::charge::{Charge, UNCHARGED_BYTES_MAX};

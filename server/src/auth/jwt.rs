@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use quorate_core::auth::Identity;
+use quorate_core::state::auth::Identity;
 use serde::{Deserialize, Serialize};
 
 use super::IssueError;

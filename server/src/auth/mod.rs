@@ -5,7 +5,7 @@
 //! used for its TTL. A JWT is signed with the configured key, and carries the auth revision at the
 //! time of the login.
 //!
-//! Authorization is in `quorate_core::auth`. The state in this module is not replicated. The module
+//! Authorization is in `quorate_core::state::auth`. The state in this module is not replicated. The module
 //! must never block an IO thread, so passwords are hashed on the blocking thread pool.
 
 mod jwt;
@@ -14,8 +14,8 @@ mod options;
 mod password;
 mod tokens;
 
-use quorate_core::auth::{AuthView, Identity, TokenChange};
-use quorate_core::types::Index;
+use quorate_core::primitives::types::Index;
+use quorate_core::state::auth::{AuthView, Identity, TokenChange};
 
 pub(crate) use self::keys::KeyId;
 pub use self::options::{AuthOptionsError, TokenKind};

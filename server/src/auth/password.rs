@@ -14,9 +14,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bcrypt::Version;
 use bytes::Bytes;
-use quorate_core::auth::{Identity, Rules};
-use quorate_core::error::RequestError;
-use quorate_proto::internal::errors;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::state::auth::{Identity, Rules};
+use quorate_proto::errors;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::OnceCell;
 
@@ -178,8 +178,8 @@ pub(crate) fn stored_hash(rules: &Rules, name: &str) -> Result<Bytes, RequestErr
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
-    use quorate_core::auth::Auth;
-    use quorate_core::checkpoint::AuthContents;
+    use quorate_core::files::checkpoint::AuthContents;
+    use quorate_core::state::auth::Auth;
     use quorate_proto::authpb::{User, UserAddOptions};
 
     use super::*;

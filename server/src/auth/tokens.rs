@@ -8,8 +8,8 @@ use std::collections::{BinaryHeap, HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_core::auth::TokenChange;
-use quorate_core::types::{Index, Time};
+use quorate_core::primitives::types::{Index, Time};
+use quorate_core::state::auth::TokenChange;
 use rand::RngExt as _;
 
 /// The characters that etcd uses in a token's random prefix.

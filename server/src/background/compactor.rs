@@ -3,7 +3,7 @@
 //! The core's [`CompactionSchedule`] decides when, and up to which revision. Each compaction is
 //! proposed through Raft like a client's request.
 
-use quorate_core::policy::CompactionSchedule;
+use quorate_core::decisions::policy::CompactionSchedule;
 use tokio::time::sleep;
 use tracing::{info, warn};
 

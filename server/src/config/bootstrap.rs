@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
 
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::member::{cluster_id, member_id};
-use quorate_core::wal::Metadata;
+use quorate_core::files::checkpoint::MemberRecord;
+use quorate_core::files::wal::Metadata;
+use quorate_core::state::member::{cluster_id, member_id};
 
 use super::url::{has_duplicate_url, parse_cluster, sort, texts};
 use super::{Config, ConfigError, Notice, Scheme, Url};

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_core::internal::V2Policy;
+use quorate_core::state::apply::v2_data::V2Policy;
 use quorate_etcd_cli::go::duration;
 
 use super::ConfigError;

@@ -5,8 +5,8 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_core::internal::V2Policy;
-use quorate_core::policy::Policies;
+use quorate_core::decisions::policy::Policies;
+use quorate_core::state::apply::v2_data::V2Policy;
 use quorate_etcd_cli::go::duration;
 use quorate_net::peer::limits;
 
@@ -329,7 +329,7 @@ impl Config {
         3 * self.election_timeout()
     }
 
-    /// Returns the effective `--replace-members-after`. `quorate_core::policy` waits for at least
+    /// Returns the effective `--replace-members-after`. `quorate_core::decisions::policy` waits for at least
     /// three election timeouts.
     pub(crate) fn replace_members_after(&self) -> Duration {
         match self.policies.replace_members_after {

@@ -1,6 +1,6 @@
 //! The size thresholds that have no flag.
 
-use quorate_core::wal;
+use quorate_core::files::wal;
 
 /// A quarter of etcd's segment size. The values of the open segment cannot be evicted from memory,
 /// and zero-filling the first segment delays a new member.

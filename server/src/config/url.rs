@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) use quorate_core::member::url::sort;
-pub use quorate_core::member::url::{Scheme, Url, texts};
+pub(super) use quorate_core::state::member::url::sort;
+pub use quorate_core::state::member::url::{Scheme, Url, texts};
 
 /// Parses `name=url,name=url` into sorted URLs by member name. A name repeats if the member has
 /// several URLs.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use memmap2::Advice;
-use quorate_core::disk::Content;
+use quorate_core::primitives::disk::Content;
 
 use super::mappings::Mapping;
 use super::pager::MappedPager;

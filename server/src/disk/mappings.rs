@@ -109,7 +109,7 @@ fn uses() -> MutexGuard<'static, BTreeMap<FileId, Use>> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::disk::{Disk as _, DiskFile as _};
+    use quorate_core::primitives::disk::{Disk as _, DiskFile as _};
 
     use super::*;
     use crate::disk::MmapDisk;

@@ -34,8 +34,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Instant;
 
 use bytes::Bytes;
-use quorate_core::checkpoint::{self, DATABASE};
-use quorate_core::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
+use quorate_core::files::checkpoint::{self, DATABASE};
+use quorate_core::primitives::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
 use rustix::fs::OFlags;
 
 use self::handles::{Handles, Location};

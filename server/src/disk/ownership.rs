@@ -9,8 +9,8 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use quorate_core::checkpoint::{self, DATABASE};
-use quorate_core::internal::is_live_segment;
+use quorate_core::files::checkpoint::{self, DATABASE};
+use quorate_core::files::wal::segment::is_live_segment;
 use rustix::fs::OFlags;
 
 use super::handles::Location;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::disk::Pager;
+use quorate_core::primitives::disk::Pager;
 
 use crate::host::{self, platform};
 

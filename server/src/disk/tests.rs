@@ -1,13 +1,13 @@
 //! Tests the guarantees of [`MmapDisk`] on real files.
 
-use quorate_core::checkpoint::bolt::MemoryFile;
-use quorate_core::checkpoint::{self, Contents, MemberRecord};
-use quorate_core::internal::interface::Write;
-use quorate_core::node::{LogContents, Recovered};
-use quorate_core::offline::{Backup, RestoreObserver, RestorePlan};
-use quorate_core::replica;
-use quorate_core::types::{ClusterId, Index, MemberId, WriteNumber};
-use quorate_core::wal::{Metadata, Options, Wal, recover};
+use quorate_core::files::checkpoint::bolt::MemoryFile;
+use quorate_core::files::checkpoint::{self, Contents, MemberRecord};
+use quorate_core::files::wal::{Metadata, Options, Wal, recover};
+use quorate_core::machine::node::{LogContents, Recovered};
+use quorate_core::machine::replica;
+use quorate_core::maintenance::offline::{Backup, RestoreObserver, RestorePlan};
+use quorate_core::primitives::types::{ClusterId, Index, MemberId, WriteNumber};
+use quorate_core::protocol::interface::Write;
 use quorate_proto::raftpb::Entry;
 
 use super::*;
@@ -451,9 +451,11 @@ fn recovered_wal_pages_are_released_after_the_next_batch() {
 }
 
 /// Writes a checkpoint that contains one large value, and returns the store recovered from it.
-fn recover_with_value(disk: &mut MmapDisk, value: &[u8]) -> quorate_core::mvcc::View {
-    let mut store = quorate_core::mvcc::Store::new();
-    store.begin().put(b"key", value, quorate_core::LeaseId(0));
+fn recover_with_value(disk: &mut MmapDisk, value: &[u8]) -> quorate_core::store::mvcc::View {
+    let mut store = quorate_core::store::mvcc::Store::new();
+    store
+        .begin()
+        .put(b"key", value, quorate_core::primitives::types::LeaseId(0));
     let rows = store.view().history((0, 0), 1).unwrap().into_iter();
     replica::prepare(disk).unwrap();
     let file = disk.create(DATABASE, 0).unwrap();
@@ -485,7 +487,7 @@ fn corrupt_file_backed_value_fails_the_hash_and_the_read() {
     file.write_at(at.unwrap() as u64 + 50, &[8]).unwrap();
     let damage = view.find_damaged_value().unwrap();
     assert_eq!(damage.offset, at.map(|at| at as u64));
-    let hashed = view.hash_kv(quorate_core::Revision(0));
+    let hashed = view.hash_kv(quorate_core::primitives::types::Revision(0));
     assert_eq!(
         hashed.map_err(|it| it.to_string().ends_with(&damage.to_string())),
         Err(true)

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_core::availability::{Availability, Condition};
-use quorate_core::types::Time;
+use quorate_core::decisions::availability::{Availability, Condition};
+use quorate_core::primitives::types::Time;
 use tracing::{info, warn};
 
 use crate::state::ServerState;

@@ -14,14 +14,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use quorate_core::internal::SpaceStatus;
-use quorate_core::internal::interface::{Applied, Input, Output, StopReason};
-use quorate_core::member::version::major_minor;
-use quorate_core::node::{Node, ProposalBatcher, Status};
-use quorate_core::policy::Decision;
-use quorate_core::repair::{FileDamage, is_rejoining_voter};
-use quorate_core::replica;
-use quorate_core::types::Time;
+use quorate_core::decisions::policy::Decision;
+use quorate_core::machine::node::space::SpaceStatus;
+use quorate_core::machine::node::{Node, ProposalBatcher, Status};
+use quorate_core::machine::replica;
+use quorate_core::primitives::repair::{FileDamage, is_rejoining_voter};
+use quorate_core::primitives::types::Time;
+use quorate_core::protocol::interface::{Applied, Input, Output, StopReason};
+use quorate_core::state::member::version::major_minor;
 use tracing::{error, info, warn};
 
 use super::availability::AvailabilityReporter;

@@ -8,18 +8,18 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use http::StatusCode;
-use quorate_core::corruption::{
+use quorate_core::decisions::corruption::{
     Finding, FindingKind, MemberHash, PeerHash, PeerHashError, compare_at_start, find_divergence,
 };
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::GatheredHashes;
-use quorate_core::mvcc::View;
-use quorate_core::node::Recovered;
-use quorate_core::repair::Cause;
-use quorate_core::types::{ClusterId, MemberId, Revision};
-use quorate_core::wal::Metadata;
+use quorate_core::files::wal::Metadata;
+use quorate_core::machine::node::Recovered;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::repair::Cause;
+use quorate_core::primitives::types::{ClusterId, MemberId, Revision};
+use quorate_core::protocol::interface::GatheredHashes;
+use quorate_core::store::mvcc::View;
 use quorate_net::peer::{CallError, Endpoint, PeerClient, Transport, TransportConfig};
-use quorate_proto::internal::errors;
+use quorate_proto::errors;
 use tokio::time::timeout;
 use tracing::{error, info, warn};
 
@@ -131,7 +131,7 @@ async fn fetch_peer_hash(
             match timeout(request_timeout, client.hash_kv(endpoint, cluster, revision)).await {
                 Ok(Ok(response)) => {
                     let newest = response.header.map_or(0, |header| header.revision);
-                    let hash = quorate_core::mvcc::HashKv {
+                    let hash = quorate_core::store::mvcc::HashKv {
                         hash: response.hash,
                         compact_revision: Revision(response.compact_revision),
                         hash_revision: Revision(response.hash_revision),

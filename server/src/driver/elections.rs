@@ -1,9 +1,9 @@
 //! Tells the elections that follow a lost leader from leadership transfers, which an operator or a
 //! shutdown requests. Only the winner knows the difference, so each member counts its own wins.
 
-use quorate_core::internal::interface::Input;
-use quorate_core::node::Status;
-use quorate_core::types::{MemberId, Term};
+use quorate_core::machine::node::Status;
+use quorate_core::primitives::types::{MemberId, Term};
+use quorate_core::protocol::interface::Input;
 use quorate_proto::raftpb::MessageType;
 
 #[derive(Debug, Default)]

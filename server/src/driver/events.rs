@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_core::node::Status;
-use quorate_core::types::{MemberId, Time};
+use quorate_core::machine::node::Status;
+use quorate_core::primitives::types::{MemberId, Time};
 use quorate_proto::etcdserverpb as pb;
 use tracing::{info, warn};
 

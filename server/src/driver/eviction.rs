@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use quorate_core::replica::{CacheBudget, Offloader};
-use quorate_core::wal;
+use quorate_core::files::wal;
+use quorate_core::machine::replica::{CacheBudget, Offloader};
 
 use crate::host::priority::ThreadPriority;
 use crate::host::{SharedDisk, Worker};

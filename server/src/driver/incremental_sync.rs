@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
-use quorate_core::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
+use quorate_core::primitives::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
 use quorate_net::rt::tunable;
 
 use crate::telemetry::metrics::Metrics;

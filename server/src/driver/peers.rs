@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use quorate_core::internal::interface::Peer;
-use quorate_core::repair::{PeerState, ValueCopy, ValueId, ValueQuery};
-use quorate_core::types::{MemberId, Ticket};
+use quorate_core::primitives::repair::{PeerState, ValueCopy, ValueId, ValueQuery};
+use quorate_core::primitives::types::{MemberId, Ticket};
+use quorate_core::protocol::interface::Peer;
 use quorate_net::peer::Transport;
 use quorate_proto::raftpb::Message;
 

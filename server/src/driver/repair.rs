@@ -2,8 +2,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use quorate_core::node::Node;
-use quorate_core::repair::FileDamage;
+use quorate_core::machine::node::Node;
+use quorate_core::primitives::repair::FileDamage;
 use tracing::{info, warn};
 
 use crate::state::ServerState;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use quorate_core::internal::interface::Input;
-use quorate_core::repair::FileDamage;
-use quorate_core::scrub::Scrubber;
+use quorate_core::maintenance::repair::scrub::Scrubber;
+use quorate_core::primitives::repair::FileDamage;
+use quorate_core::protocol::interface::Input;
 
 use crate::host::priority::ThreadPriority;
 use crate::host::queue::Queue;

@@ -3,8 +3,8 @@
 //! This keeps WAL writes from waiting while a new segment is zero-filled, or while gigabytes of old
 //! segments are deleted after a checkpoint. The work runs on its own thread.
 
-use quorate_core::disk::{Disk, DiskError};
-use quorate_core::wal::{Purge, SegmentRequest};
+use quorate_core::files::wal::{Purge, SegmentRequest};
+use quorate_core::primitives::disk::{Disk, DiskError};
 use tracing::warn;
 
 #[cfg(madsim)]
@@ -67,8 +67,8 @@ mod threaded {
     use std::sync::mpsc::{Receiver, RecvTimeoutError, SendError, Sender, channel};
     use std::time::{Duration, Instant};
 
-    use quorate_core::disk::DiskError;
-    use quorate_core::wal::Purge;
+    use quorate_core::files::wal::Purge;
+    use quorate_core::primitives::disk::DiskError;
     use tracing::warn;
 
     use super::{IncrementalSyncDisk, Preallocation, prepare, remove_one, remove_spare};
@@ -222,8 +222,8 @@ mod threaded {
 
 #[cfg(madsim)]
 mod simulated {
-    use quorate_core::disk::DiskError;
-    use quorate_core::wal::Purge;
+    use quorate_core::files::wal::Purge;
+    use quorate_core::primitives::disk::DiskError;
     use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
     use super::{IncrementalSyncDisk, Preallocation, prepare, remove_one, remove_spare};
@@ -293,9 +293,9 @@ mod tests {
     use std::sync::mpsc::channel;
 
     use bytes::Bytes;
-    use quorate_core::internal::interface::{SnapshotRecord, Write};
-    use quorate_core::types::{ClusterId, Index, MemberId, Term};
-    use quorate_core::wal::{Metadata, Options, Wal};
+    use quorate_core::files::wal::{Metadata, Options, Wal};
+    use quorate_core::primitives::types::{ClusterId, Index, MemberId, Term};
+    use quorate_core::protocol::interface::{SnapshotRecord, Write};
     use quorate_proto::raftpb::{ConfState, Entry, HardState};
 
     use super::threaded::{SegmentJob, SegmentJobs};

@@ -16,12 +16,12 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use hyper::body::Body;
-use quorate_core::checkpoint::SnapshotFileWriter;
-use quorate_core::internal::V2Policy;
-use quorate_core::internal::interface::{Input, StopReason};
-use quorate_core::lease;
-use quorate_core::replica;
-use quorate_core::types::{Index, MemberId};
+use quorate_core::files::checkpoint::SnapshotFileWriter;
+use quorate_core::machine::replica;
+use quorate_core::primitives::types::{Index, MemberId};
+use quorate_core::protocol::interface::{Input, StopReason};
+use quorate_core::state::apply::v2_data::V2Policy;
+use quorate_core::store::lease;
 use quorate_net::peer::IncomingSnapshot;
 use quorate_proto::raftpb::Message;
 use tokio::sync::{Semaphore, mpsc, oneshot};

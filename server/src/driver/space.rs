@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use quorate_core::disk::DiskError;
-use quorate_core::internal::interface::{Input, SpaceCommand};
-use quorate_core::internal::{Shortage, SpaceMonitor, SpaceState, SpaceStatus};
+use quorate_core::machine::node::space::plan::SpaceState;
+use quorate_core::machine::node::space::{Shortage, SpaceStatus};
+use quorate_core::maintenance::space::SpaceMonitor;
+use quorate_core::primitives::disk::DiskError;
+use quorate_core::protocol::interface::{Input, SpaceCommand};
 use quorate_net::peer::Transport;
 use tracing::{info, warn};
 

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::internal::interface::{Input, Request, RequestIds};
-use quorate_core::node::{Node, Recovered};
-use quorate_core::replica::Work;
-use quorate_core::types::{MemberId, Ticket};
+use quorate_core::files::checkpoint::MemberRecord;
+use quorate_core::machine::node::{Node, Recovered};
+use quorate_core::machine::replica::Work;
+use quorate_core::primitives::types::{MemberId, Ticket};
+use quorate_core::protocol::interface::{Input, Request, RequestIds};
 use quorate_net::peer::{Identity, Transport, TransportConfig};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::{Message, MessageType};

@@ -3,7 +3,7 @@
 //! Request IDs are divided into interleaved sequences, called slots. Each thread takes its IDs from
 //! its own slot.
 
-use quorate_core::types::Ticket;
+use quorate_core::primitives::types::Ticket;
 
 /// Returns the index of the request ID generator that issued `ticket`, which is a request ID.
 /// `slots` is the number of generators, and must be a power of two.
@@ -19,8 +19,8 @@ pub fn slot_of(ticket: Ticket, slots: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::internal::interface::RequestIds;
-    use quorate_core::types::MemberId;
+    use quorate_core::primitives::types::MemberId;
+    use quorate_core::protocol::interface::RequestIds;
 
     use super::*;
 

@@ -1,9 +1,9 @@
 //! The error type of an embedded member.
 
-use quorate_core::disk::{DiskError, DiskErrorKind};
-use quorate_core::internal::interface::StopReason;
-use quorate_core::replica::OpenError;
-use quorate_core::wal::WalError;
+use quorate_core::files::wal::WalError;
+use quorate_core::machine::replica::OpenError;
+use quorate_core::primitives::disk::{DiskError, DiskErrorKind};
+use quorate_core::protocol::interface::StopReason;
 
 use crate::config::Config;
 use crate::host::Failure;

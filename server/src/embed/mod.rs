@@ -45,7 +45,7 @@ use std::{fmt, io};
 
 use quorate_client::transport::Endpoint;
 use quorate_client::{Client, ConnectOptions};
-use quorate_core::member::url::texts;
+use quorate_core::state::member::url::texts;
 use tokio::sync::watch;
 use tracing::error_span;
 

@@ -5,9 +5,9 @@
 
 use std::sync::PoisonError;
 
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::Response;
-use quorate_core::types::Ticket;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::Ticket;
+use quorate_core::protocol::interface::Response;
 
 use crate::host::sync::{Mutex, MutexGuard, Notify};
 
@@ -125,7 +125,7 @@ impl Mailbox {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
-    use quorate_core::error::RequestError;
+    use quorate_core::primitives::error::RequestError;
 
     use super::*;
 

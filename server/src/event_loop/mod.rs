@@ -36,11 +36,11 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use fragile::Fragile;
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::{Input, Request, RequestIds, Response};
-use quorate_core::node::ProposalBatcher;
-use quorate_core::types::{Ticket, Time};
-use quorate_core::watch::HubConfig;
+use quorate_core::machine::node::ProposalBatcher;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::{Ticket, Time};
+use quorate_core::protocol::interface::{Input, Request, RequestIds, Response};
+use quorate_core::store::watch::HubConfig;
 use quorate_net::peer::Transport;
 use quorate_net::rt::tunable;
 

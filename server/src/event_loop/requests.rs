@@ -9,9 +9,9 @@ use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::task::{Poll, Waker};
 
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::{Input, Request, RequestIds, Response};
-use quorate_core::types::Ticket;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::Ticket;
+use quorate_core::protocol::interface::{Input, Request, RequestIds, Response};
 
 use super::mailbox::Reply;
 use crate::admission::Permit;
@@ -211,7 +211,7 @@ mod tests {
     use std::task::Wake;
 
     use bytes::Bytes;
-    use quorate_core::types::MemberId;
+    use quorate_core::primitives::types::MemberId;
 
     use super::*;
     use crate::admission::accounting::Source;

@@ -17,9 +17,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use quorate_net::internal::shutdown_write;
-use quorate_net::rt::tunable;
-use quorate_net::rt::{ConnectionPermit, Stream};
+use quorate_net::rt::{ConnectionPermit, Stream, shutdown_write, tunable};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 

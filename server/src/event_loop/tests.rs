@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use quorate_core::auth::Auth;
-use quorate_core::internal::interface::{Input, Request, RequestIds};
-use quorate_core::mvcc::{Store, View};
-use quorate_core::node::Status;
-use quorate_core::types::{ClusterId, Index, MemberId, Revision, Term};
-use quorate_core::wal::Metadata;
+use quorate_core::files::wal::Metadata;
+use quorate_core::machine::node::Status;
+use quorate_core::primitives::types::{ClusterId, Index, MemberId, Revision, Term};
+use quorate_core::protocol::interface::{Input, Request, RequestIds};
+use quorate_core::state::auth::Auth;
+use quorate_core::store::mvcc::{Store, View};
 
 use super::{EventLoop, LoopParts};
 use crate::auth::Authenticator;

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
 
-use quorate_core::error::RequestError;
-use quorate_core::internal::{LargeRevision, Offer, Pulled, ReplyBudget, WatchReply};
-use quorate_core::mvcc::View;
-use quorate_core::types::Time;
-use quorate_core::watch::{Hub, HubConfig, StreamId};
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::Time;
+use quorate_core::store::mvcc::View;
+use quorate_core::store::watch::deliver::{Offer, Pulled, ReplyBudget, WatchReply};
+use quorate_core::store::watch::large::LargeRevision;
+use quorate_core::store::watch::{Hub, HubConfig, StreamId};
 use quorate_proto::etcdserverpb as pb;
 
 use super::mailbox::Mailbox;

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use quorate_core::types::Time;
+use quorate_core::primitives::types::Time;
 
 /// A monotonic clock that counts from its creation at startup.
 #[derive(Clone, Copy, Debug)]

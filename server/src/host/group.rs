@@ -12,7 +12,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
-use quorate_core::wal::WalError;
+use quorate_core::files::wal::WalError;
 use tokio::sync::SetOnce;
 use tracing::Span;
 

@@ -12,14 +12,12 @@
 //! simulated time.
 
 pub(crate) mod allocator;
-#[doc(hidden)]
 pub mod clock;
 #[cfg(not(madsim))]
 mod group;
 pub(crate) mod platform;
 pub(crate) mod priority;
 pub(crate) mod process;
-#[doc(hidden)]
 pub mod queue;
 #[cfg(not(madsim))]
 mod real;
@@ -27,7 +25,6 @@ mod real;
 mod simulated;
 pub(crate) mod sync;
 #[expect(unsafe_code, reason = "wraps system calls and C functions")]
-#[doc(hidden)]
 pub mod sys;
 #[cfg(test)]
 mod tests;
@@ -42,7 +39,7 @@ pub(crate) use self::simulated::*;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use quorate_core::disk::Disk;
+use quorate_core::primitives::disk::Disk;
 
 use self::priority::ThreadPriority;
 use self::queue::Queue;

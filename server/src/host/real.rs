@@ -7,8 +7,8 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
 pub(crate) use quorate_backup::{BackupTarget, Upload};
-use quorate_core::disk::Disk;
-use quorate_core::replica::Opened;
+use quorate_core::machine::replica::Opened;
+use quorate_core::primitives::disk::Disk;
 use quorate_daemon::open_files;
 use quorate_net::rt::Stream;
 use tokio::task::JoinHandle;

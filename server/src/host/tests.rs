@@ -2,7 +2,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
-use quorate_core::wal::WalError;
+use quorate_core::files::wal::WalError;
 use quorate_testkit::TIMEOUT;
 
 use super::queue::Queue;

@@ -14,7 +14,6 @@
 //! As in etcd, a listener from `--listen-metrics-urls` skips every step except routing.
 
 mod compression;
-#[doc(hidden)]
 pub mod gateway;
 mod health;
 pub(crate) mod starting;
@@ -25,7 +24,7 @@ use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
-use quorate_core::node::Status;
+use quorate_core::machine::node::Status;
 pub(crate) use quorate_daemon::http_endpoints::HttpResponse;
 #[cfg(not(madsim))]
 use quorate_daemon::http_endpoints::profiles;

@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use futures_util::FutureExt as _;
 use http_body_util::BodyExt as _;
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 use super::*;
 use crate::config::testing::{arguments, config};

@@ -19,7 +19,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use quorate_net::half_close::HalfClose;
-use quorate_net::internal::{ConnectionLog, HTTP1_HEADERS_MAX};
+use quorate_net::rejections::{ConnectionLog, HTTP1_HEADERS_MAX};
 use quorate_net::rt::{Remote, Stream, Timer};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::sync::watch;

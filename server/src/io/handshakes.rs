@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_net::internal::RejectionLog;
+use quorate_net::rejections::RejectionLog;
 use quorate_net::rt::{self, ConnectionPermit, Detached, Remote};
 use quorate_net::tls::{HANDSHAKE_TIMEOUT, PeerCertificate, ServerTls};
 use tokio::io::AsyncReadExt as _;
@@ -130,7 +130,7 @@ async fn run(
             let established = holder::run(Box::pin(establish(pending, &threads, &gate))).await;
             // The gate logs the handshakes that it ends.
             if let Ok(Err(error)) = established {
-                if quorate_net::internal::is_expired(&error) {
+                if quorate_net::tls::is_expired(&error) {
                     vitals.tls.on_expired_client(host::clock::stopwatch());
                 }
                 log_rejected(&rejections, remote, &error);

@@ -1,8 +1,8 @@
 //! Gives the HTTP endpoints access to the member: its current gauges, and linearizable reads.
 
-use quorate_core::availability::Condition;
-use quorate_core::internal::interface::Request;
-use quorate_core::types::MemberId;
+use quorate_core::decisions::availability::Condition;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::Request;
 use quorate_net::peer::PeerStatus;
 
 use crate::event_loop::EventLoop;

@@ -4,7 +4,7 @@
 use std::mem;
 use std::sync::atomic::Ordering::Relaxed;
 
-use quorate_net::internal::ConnectionLog;
+use quorate_net::rejections::ConnectionLog;
 
 use crate::state::ServerState;
 

@@ -2,9 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_core::disk::{Disk as _, DiskError, DiskErrorKind};
-use quorate_core::internal::check_migration_space;
-use quorate_core::{checkpoint, replica, wal};
+use quorate_core::files::{checkpoint, wal};
+use quorate_core::machine::replica;
+use quorate_core::maintenance::space::migration::check_migration_space;
+use quorate_core::primitives::disk::{Disk as _, DiskError, DiskErrorKind};
 use tracing::warn;
 
 use super::start_error::StartError;

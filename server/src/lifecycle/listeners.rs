@@ -4,8 +4,7 @@ use std::borrow::Cow;
 use std::io;
 use std::net::SocketAddr;
 
-use quorate_net::internal::bind_tcp;
-use quorate_net::rt::{Bound, ConnectionLimit, ListenOptions};
+use quorate_net::rt::{Bound, ConnectionLimit, ListenOptions, bind_tcp};
 
 use super::descriptors::Budget;
 use super::start_error::StartError;

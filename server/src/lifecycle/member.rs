@@ -18,18 +18,19 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::checkpoint;
-use quorate_core::internal::V2Policy;
-use quorate_core::internal::interface::{self, Input, RequestIds, SpaceCommand, StopReason};
-use quorate_core::internal::{PurgeDelay, SpaceMonitor};
-use quorate_core::lease;
-use quorate_core::node::Node;
-use quorate_core::replica::{self, Copied, Replica};
-use quorate_core::scrub::Scrubber;
-use quorate_core::types::Index;
-use quorate_core::wal::Metadata;
-use quorate_net::internal::TokenDigest;
-use quorate_net::peer::{Identity, TransportConfig};
+use quorate_core::files::checkpoint;
+use quorate_core::files::wal::Metadata;
+use quorate_core::machine::node::Node;
+use quorate_core::machine::replica::{self, Copied, Replica};
+use quorate_core::maintenance::repair::scrub::Scrubber;
+use quorate_core::maintenance::space::SpaceMonitor;
+use quorate_core::primitives::types::Index;
+use quorate_core::protocol::interface::{
+    self, Input, PurgeDelay, RequestIds, SpaceCommand, StopReason,
+};
+use quorate_core::state::apply::v2_data::V2Policy;
+use quorate_core::store::lease;
+use quorate_net::peer::{Identity, TokenDigest, TransportConfig};
 use quorate_net::rt::{Bound, tunable};
 use tokio::sync::mpsc;
 
@@ -92,7 +93,7 @@ struct Driver {
     checkpoint_queue: Arc<Queue<checkpointer::Work>>,
     snapshot_queue: Arc<Queue<snapshots::Work>>,
     eviction_queue: Arc<Queue<Infallible>>,
-    scrub_queue: Arc<Queue<quorate_core::repair::FileDamage>>,
+    scrub_queue: Arc<Queue<quorate_core::primitives::repair::FileDamage>>,
     space_queue: Arc<Queue<SpaceCommand>>,
     /// The flag that shutdown sets to cancel a checkpoint in progress. Finishing a large checkpoint
     /// could exceed the shutdown timeout.

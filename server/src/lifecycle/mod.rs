@@ -27,12 +27,12 @@ use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::internal::interface::StopReason;
-use quorate_core::lifecycle::{is_freshly_restored, must_condemn};
-use quorate_core::rejoin::Journal;
-use quorate_core::types::MemberId;
-use quorate_core::wal;
+use quorate_core::files::checkpoint::MemberRecord;
+use quorate_core::files::wal;
+use quorate_core::maintenance::lifecycle::{is_freshly_restored, must_condemn};
+use quorate_core::maintenance::repair::rejoin::Journal;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::StopReason;
 use quorate_net::peer::TransportConfig;
 use tokio::sync::mpsc;
 use tracing::{error, warn};
@@ -230,7 +230,7 @@ fn record_lost_state(
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::repair::Cause;
+    use quorate_core::primitives::repair::Cause;
 
     use super::*;
     use crate::config::testing::config;

@@ -3,9 +3,9 @@
 use std::borrow::Cow;
 use std::ops::ControlFlow::{self, Break, Continue};
 
-use quorate_core::internal::interface::StopReason;
-use quorate_core::rejoin::Journal;
-use quorate_core::{checkpoint, wal};
+use quorate_core::files::{checkpoint, wal};
+use quorate_core::maintenance::repair::rejoin::Journal;
+use quorate_core::protocol::interface::StopReason;
 use quorate_net::peer::TransportConfig;
 use quorate_net::rt::Bound;
 use tracing::warn;

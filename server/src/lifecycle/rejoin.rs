@@ -5,13 +5,13 @@ use std::fs::File;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_core::disk::Disk;
-use quorate_core::lifecycle::may_delete_old_files;
-use quorate_core::node::Recovered;
-use quorate_core::rejoin::{self, Joiner, Journal, Settings, Step};
-use quorate_core::repair::{Cause, PeerState, RejoinRequest};
-use quorate_core::replica::{self, Opened};
-use quorate_core::wal;
+use quorate_core::files::wal;
+use quorate_core::machine::node::Recovered;
+use quorate_core::machine::replica::{self, Opened};
+use quorate_core::maintenance::lifecycle::may_delete_old_files;
+use quorate_core::maintenance::repair::rejoin::{self, Joiner, Journal, Settings, Step};
+use quorate_core::primitives::disk::Disk;
+use quorate_core::primitives::repair::{Cause, PeerState, RejoinRequest};
 use quorate_net::peer::{Endpoint, PeerClient, SharedJoiner, TransportConfig};
 use quorate_net::rt::{Bound, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
@@ -144,7 +144,7 @@ fn keep_old_files_if_they_fit(
     config: &Config,
     disk: &mut impl Disk,
     log: &wal::Options,
-) -> Result<(), quorate_core::disk::DiskError> {
+) -> Result<(), quorate_core::primitives::disk::DiskError> {
     let paths = rejoin::old_files(disk, log)?;
     let size = |path| host::file_bytes(&config.data_dir.join(path));
     let bytes: u64 = paths.iter().map(size).sum();

@@ -6,9 +6,9 @@
 use std::time::{Duration, Instant};
 
 use quorate_backup::Moment;
-use quorate_core::checkpoint;
-use quorate_core::internal::interface::{Request, Response};
-use quorate_core::types::Index;
+use quorate_core::files::checkpoint;
+use quorate_core::primitives::types::Index;
+use quorate_core::protocol::interface::{Request, Response};
 use tokio::time::timeout;
 use tracing::{info, warn};
 

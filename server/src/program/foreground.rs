@@ -33,7 +33,7 @@ pub(crate) fn serve(
     runtime.enable_all().build()?.block_on(async {
         let interrupt = signal(SignalKind::interrupt())?;
         let terminate = signal(SignalKind::terminate())?;
-        quorate_daemon::internal::use_graceful_shutdown();
+        quorate_daemon::signals::use_graceful_shutdown();
         let member = Member::spawn(config, arguments.to_vec())?;
         let outcome = tokio::select! {
             biased;

@@ -6,8 +6,8 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
 
-use quorate_daemon::internal::install_signal_handlers;
 use quorate_daemon::log::{flush, print_last_message};
+use quorate_daemon::signals::install as install_signal_handlers;
 
 use crate::config::{self, Config, ConfigRejection, NotRunnable};
 use crate::embed::{Error, ErrorKind};

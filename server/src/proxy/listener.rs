@@ -3,8 +3,7 @@
 use std::io;
 
 use quorate_daemon::open_files;
-use quorate_net::internal::bind_tcp;
-use quorate_net::rt::{ListenOptions, Listener};
+use quorate_net::rt::{ListenOptions, Listener, bind_tcp};
 
 /// The number of file descriptors that the proxy reserves for its own use: connections to members,
 /// DNS lookups and reading certificate files.

@@ -65,7 +65,6 @@ pub fn run(arguments: &[String]) -> Option<ExitCode> {
 
 /// Runs `quorate grpc-proxy start` with `flags` on the current simulated machine.
 #[cfg(madsim)]
-#[doc(hidden, alias = "unstable")]
 pub async fn simulate_grpc_proxy(flags: &[String]) -> Result<(), String> {
     let arguments = [&["grpc-proxy".to_owned(), "start".to_owned()], flags].concat();
     match parse(&arguments) {

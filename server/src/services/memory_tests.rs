@@ -8,7 +8,7 @@ use flate2::write::GzEncoder;
 use futures_util::FutureExt as _;
 use http::Request;
 use http_body_util::Full;
-use quorate_core::error::RequestError;
+use quorate_core::primitives::error::RequestError;
 use quorate_proto::etcdserverpb as pb;
 use quorate_testkit::allocation::{CountingAllocator, peak_bytes};
 use quorate_testkit::requests::field;

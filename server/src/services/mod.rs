@@ -27,7 +27,7 @@ use quorate_net::grpc::etcdserverpb::watch_server::WatchServer;
 use quorate_net::grpc::health::health_server::HealthServer;
 use quorate_net::grpc::v3electionpb::election_server::ElectionServer;
 use quorate_net::grpc::v3lockpb::lock_server::LockServer;
-use quorate_net::internal::RejectionLog;
+use quorate_net::rejections::RejectionLog;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding::Gzip;

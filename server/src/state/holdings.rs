@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_net::internal::Holder;
+use quorate_net::member_report::Holder;
 use quorate_proto::etcdserverpb as pb;
 
 use crate::admission::accounting::{current_client, current_source};

@@ -20,15 +20,15 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use quorate_core::internal::interface::SpaceCommand;
-use quorate_core::mvcc::View;
-use quorate_core::node::Status;
-use quorate_core::repair::FileDamage;
-use quorate_core::request::fits_quota;
-use quorate_core::types::{ClusterId, MemberId};
-use quorate_core::wal::Metadata;
-use quorate_net::internal::ProbeSummary;
+use quorate_core::files::wal::Metadata;
+use quorate_core::machine::node::Status;
+use quorate_core::primitives::repair::FileDamage;
+use quorate_core::primitives::types::{ClusterId, MemberId};
+use quorate_core::protocol::interface::SpaceCommand;
+use quorate_core::store::mvcc::View;
+use quorate_core::store::request::fits_quota;
 use quorate_net::peer::PeerStatus;
+use quorate_net::peer::probe_history::ProbeSummary;
 use quorate_proto::etcdserverpb::RangeRequest;
 use tokio::sync::{Semaphore, watch};
 

@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{Either, select};
-use quorate_core::error::RequestError;
-use quorate_core::internal::{PrefixSet, PrefixSizes};
-use quorate_core::mvcc::View;
-use quorate_core::request::put_cost_bytes;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::store::mvcc::View;
+use quorate_core::store::mvcc::prefixes::{PrefixSet, PrefixSizes};
+use quorate_core::store::request::put_cost_bytes;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
 use tokio::sync::Notify;
@@ -233,8 +233,8 @@ pub(crate) async fn run(state: Arc<ServerState>) {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
-    use quorate_core::mvcc::Store;
-    use quorate_core::types::LeaseId;
+    use quorate_core::primitives::types::LeaseId;
+    use quorate_core::store::mvcc::Store;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_net::internal::Setting;
+use quorate_net::member_report::Setting;
 use sha2::{Digest as _, Sha256};
 
 use crate::auth::KeyId;

@@ -3,7 +3,7 @@
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-use quorate_core::availability::{Availability, Condition};
+use quorate_core::decisions::availability::{Availability, Condition};
 use tokio::sync::watch;
 
 /// The node's latest [`Availability`], for all threads.

@@ -7,7 +7,7 @@
 use std::sync::Mutex;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_core::disk::{Disk, DiskError, DiskFile as _};
+use quorate_core::primitives::disk::{Disk, DiskError, DiskFile as _};
 use tracing::warn;
 
 use crate::host::lock;

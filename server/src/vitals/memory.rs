@@ -3,8 +3,8 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use quorate_core::mvcc::ValueUsage;
-use quorate_core::replica::CacheBudget;
+use quorate_core::machine::replica::CacheBudget;
+use quorate_core::store::mvcc::ValueUsage;
 
 /// The latest sample of memory usage. The private fields are zero or false without a memory limit.
 #[derive(Debug, Default)]

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use quorate_core::repair::{Cause, RejoinRequest, Verdict};
+use quorate_core::primitives::repair::{Cause, RejoinRequest, Verdict};
 
 use crate::host::clock::stopwatch;
 use crate::host::lock;

@@ -6,7 +6,7 @@ use std::io::{self, Read, Write as _};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, Weak};
 
-use quorate_core::internal::SpaceStatus;
+use quorate_core::machine::node::space::SpaceStatus;
 
 use crate::host::lock;
 

@@ -2,7 +2,7 @@
 //! need no login do not.
 
 use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
-use quorate_net::internal::ClientUsage;
+use quorate_net::member_report::ClientUsage;
 use quorate_proto::etcdserverpb as pb;
 use quorate_testkit::requests::{enable_auth, with_token};
 use quorate_testkit::{Member, free_address, http, requests};

@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_core::checkpoint::{self, DATABASE, Job};
-use quorate_core::disk::{Disk as _, DiskFile as _};
-use quorate_core::mvcc::{Row, Store};
+use quorate_core::files::checkpoint::{self, DATABASE, Job};
+use quorate_core::primitives::disk::{Disk as _, DiskFile as _};
+use quorate_core::store::mvcc::{Row, Store};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_server::disk::MmapDisk;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_net::diagnostics::{PrefixLoadRequest, PrefixReport, PrefixRow, PrefixSpaceRequest};
 use quorate_net::grpc::MessageCodec;
-use quorate_net::internal::{MemberReport, MemberReportRequest};
+use quorate_net::member_report::{MemberReport, MemberReportRequest};
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request::{RequestPut, RequestRange};

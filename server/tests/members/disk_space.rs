@@ -99,7 +99,7 @@ async fn a_member_keeps_the_reserve_that_sizing_reports() {
         value.map_or(0, |it| it.parse::<f64>().unwrap() as u64)
     };
     wait_until("the volume is measured", async || room() > 0).await;
-    let needed = quorate_core::internal::volume_bytes_min(room());
+    let needed = quorate_core::machine::node::space::plan::volume_bytes_min(room());
     assert_eq!((needed + (1 << 19)) >> 20, 80, "{needed}");
 }
 

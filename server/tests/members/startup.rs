@@ -1,6 +1,6 @@
 //! Tests of startup failures and of graceful shutdown.
 
-use quorate_core::checkpoint::{self, DATABASE};
+use quorate_core::files::checkpoint::{self, DATABASE};
 use quorate_testkit::requests::open_watch;
 use quorate_testkit::{Cluster, Member, assert_contains};
 

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_core::checkpoint::{self, Freshness};
+use quorate_core::files::checkpoint::{self, Freshness};
 use quorate_testkit::{Member, Signal, free_address, http};
 
 /// The last message that a member logs during startup.

@@ -10,11 +10,11 @@
 //! Dropping a comparison can hide a violation, but cannot cause a false report. A separate checker,
 //! which reads the Raft log, still verifies the comparison.
 
-use quorate_core::internal::interface::Response;
+use quorate_core::protocol::interface::Response;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use quorate_sim::check::history::{operation, read, with_read_response, with_response};
-use quorate_sim::history::{History, Operation};
+use quorate_sim::engine::check::history::{operation, read, with_read_response, with_response};
+use quorate_sim::oracle::history::{History, Operation};
 
 use crate::history::{Call, CallResponse, Outcome, Request};
 

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
-use quorate_sim::check::linearizability::{self, Read};
-use quorate_sim::check::{Checked, Violation};
-use quorate_sim::internal::Symptom;
+use quorate_sim::engine::check::linearizability::{self, Read};
+use quorate_sim::engine::check::symptoms::Symptom;
+use quorate_sim::engine::check::{Checked, Violation};
 use tokio::time::{Instant, sleep};
 
 use crate::checker::{LogChecker, only_revision};
@@ -124,7 +124,6 @@ pub async fn max_commit_index(members: &[MemberClient]) -> u64 {
 
 /// Checks that each member's final keys and leases match the reference model, and that all members
 /// return the same `HashKV`. Then checks the recorded client history.
-#[doc(hidden, alias = "unstable")]
 pub async fn check_final_state(
     checker: &mut LogChecker,
     members: &[MemberClient],

@@ -1,7 +1,7 @@
 //! The client history: every request and response, with its invocation and completion time.
 
-use quorate_core::internal::interface::Response;
-use quorate_core::request::is_read_only;
+use quorate_core::protocol::interface::Response;
+use quorate_core::store::request::is_read_only;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::v3lockpb;
 
@@ -47,7 +47,6 @@ pub enum Request {
 
 impl Request {
     /// Returns whether this is a range read or a read-only transaction.
-    #[doc(hidden, alias = "unstable")]
     pub fn is_read(&self) -> bool {
         matches!(self, Self::Range(_)) || matches!(self, Self::Txn(txn) if is_read_only(txn))
     }

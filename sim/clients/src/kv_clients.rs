@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorate_core::request::check_range_stream;
+use quorate_core::store::request::check_range_stream;
 use quorate_net::client::Client;
 use quorate_proto::etcdserverpb as pb;
-use quorate_sim::internal::generator::{
+use quorate_sim::engine::clients::workload::generator::{
     Generator, KeySpace, get_key, get_range, numbered_key, put_key,
 };
 use tokio::time::sleep;

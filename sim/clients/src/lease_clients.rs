@@ -8,9 +8,9 @@ use bytes::Bytes;
 use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
-use quorate_sim::internal::generator::put_key;
-use quorate_sim::load::SessionWork;
-use quorate_sim::random::Stream;
+use quorate_sim::case::load::SessionWork;
+use quorate_sim::engine::clients::workload::generator::put_key;
+use quorate_sim::runtime::random::Stream;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 

@@ -38,7 +38,6 @@
 pub mod black_box;
 pub mod checker;
 pub mod convergence;
-#[doc(hidden, alias = "unstable")]
 pub mod go;
 pub mod history;
 pub mod kv_clients;
@@ -47,7 +46,6 @@ pub mod member_log;
 pub mod partition;
 pub mod plan;
 pub mod recorder;
-#[doc(hidden, alias = "unstable")]
 pub mod requests;
 pub mod watchers;
 pub mod workload;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::internal::interface::Write;
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::Write;
 use quorate_proto::raftpb::Entry;
-use quorate_sim::check::{Checked, Violation};
-use quorate_sim::internal::Symptom;
+use quorate_sim::engine::check::symptoms::Symptom;
+use quorate_sim::engine::check::{Checked, Violation};
 
 /// The Raft log entries that one member has appended.
 #[derive(Clone, Debug, Default)]
@@ -55,7 +55,6 @@ impl MemberLog {
     }
 
     /// Returns the entry at `index`, which may be uncommitted.
-    #[doc(hidden, alias = "unstable")]
     pub fn get(&self, index: u64) -> Option<&Entry> {
         self.entries.get(&index)
     }
@@ -75,7 +74,6 @@ impl MemberLog {
 
 /// Merges the members' logs into the committed log from index 1 to `last`. Returns a violation if
 /// an entry is missing from every log or differs between members.
-#[doc(hidden, alias = "unstable")]
 pub fn merge_committed(logs: &BTreeMap<MemberId, MemberLog>, last: u64) -> Checked<Vec<Entry>> {
     let find = |index| {
         let current: Vec<_> = logs
@@ -112,7 +110,7 @@ pub fn merge_committed(logs: &BTreeMap<MemberId, MemberLog>, last: u64) -> Check
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::types::WriteNumber;
+    use quorate_core::primitives::types::WriteNumber;
     use quorate_proto::raftpb::HardState;
 
     use super::*;

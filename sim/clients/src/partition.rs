@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use quorate_sim::internal::plan::{Direction, Shape};
-use quorate_sim::random::Stream;
+use quorate_sim::case::plan::{Direction, Shape};
+use quorate_sim::runtime::random::Stream;
 
 /// Returns the links blocked by a partition around member `target`, as `(from, to)` member indexes.
 pub fn blocked_links(
@@ -48,7 +48,7 @@ pub fn blocked_links(
 
 #[cfg(test)]
 mod tests {
-    use quorate_sim::random::Purpose;
+    use quorate_sim::runtime::random::Purpose;
 
     use super::*;
 

@@ -7,8 +7,8 @@
 
 use std::time::Duration;
 
-use quorate_sim::internal::plan::{Fault, Field, Subject, Target, Term, Trigger};
-use quorate_sim::random::Stream;
+use quorate_sim::case::plan::{Fault, Field, Subject, Target, Term, Trigger};
+use quorate_sim::runtime::random::Stream;
 
 /// The faults of one run, and whether each has started or ended.
 #[derive(Debug, Default)]
@@ -58,21 +58,18 @@ impl ClusterView for EmptyView {
 
 impl FaultSchedule {
     /// Creates a schedule in which no fault has started.
-    #[doc(hidden)]
     pub fn new(faults: Vec<Fault>) -> Self {
         let states = vec![FaultState::default(); faults.len()];
         Self { faults, states }
     }
 
     /// Adds a fault that was not planned.
-    #[doc(hidden, alias = "unstable")]
     pub fn add(&mut self, fault: Fault) {
         self.faults.push(fault);
         self.states.push(FaultState::default());
     }
 
     /// Returns the fault at index `number` in the scenario's list of faults.
-    #[doc(hidden)]
     pub fn planned(&self, number: usize) -> &Fault {
         &self.faults[number]
     }
@@ -248,7 +245,7 @@ mod tests {
             None
         );
         assert_eq!(plan.next_to_start(second(1), &EmptyView), Some(0));
-        let rng = &mut Stream::new(1, quorate_sim::random::Purpose::Faults, 0);
+        let rng = &mut Stream::new(1, quorate_sim::runtime::random::Purpose::Faults, 0);
         assert_eq!(plan.choose_target(0, 3, Some(2), rng), 2);
         plan.begin(0, second(1), 2);
         assert_eq!(plan.next_to_start(second(3), &LeaderView(20)), None);

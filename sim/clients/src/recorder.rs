@@ -9,8 +9,8 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use quorate_net::client::{Client, ClientError, Config, Endpoint, User};
-use quorate_proto::internal::errors;
-use quorate_sim::random::{Purpose, Stream};
+use quorate_proto::errors;
+use quorate_sim::runtime::random::{Purpose, Stream};
 
 use crate::go;
 use crate::history::{Call, CallResponse, History, Outcome, Request};
@@ -31,7 +31,6 @@ pub struct HistoryRecorder {
 }
 
 /// A failed request or stream that has no effect on the keys.
-#[doc(hidden, alias = "unstable")]
 #[derive(Debug)]
 pub struct Failure {
     /// The ID of the workload client.
@@ -89,7 +88,6 @@ impl HistoryRecorder {
     }
 
     /// Returns a model of etcd's Go client for `urls` that has the recorder's credentials.
-    #[doc(hidden, alias = "unstable")]
     pub fn go_client(&self, urls: &[String], window_bytes: u32) -> go::Client {
         go::Client::new(urls, self.user.clone(), window_bytes)
     }
@@ -117,7 +115,6 @@ impl HistoryRecorder {
     }
 
     /// Records a [`Failure`].
-    #[doc(hidden, alias = "unstable")]
     pub fn record_failure(&self, client: u64, since_ns: u64, error: &ClientError) {
         self.log(&format!("client {client}: {error}"));
         let error = error.to_string();
@@ -132,7 +129,6 @@ impl HistoryRecorder {
     }
 
     /// Removes and returns the recorded failures.
-    #[doc(hidden, alias = "unstable")]
     pub fn take_failures(&self) -> Vec<Failure> {
         std::mem::take(&mut self.failures.lock().expect("no client panics"))
     }

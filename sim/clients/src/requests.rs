@@ -3,7 +3,7 @@
 use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Operation;
-use quorate_sim::internal::generator::{Generator, get_key, operation};
+use quorate_sim::engine::clients::workload::generator::{Generator, get_key, operation};
 
 use crate::history::{CallResponse, Outcome, Request};
 use crate::workload::RequestMix;
@@ -75,7 +75,7 @@ pub(crate) fn suits_etcd(request: &Request) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use quorate_sim::random::{Purpose, Stream};
+    use quorate_sim::runtime::random::{Purpose, Stream};
 
     use super::*;
     use crate::history::Call;

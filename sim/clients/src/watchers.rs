@@ -8,9 +8,9 @@ use bytes::Bytes;
 use quorate_net::client::Client;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
-use quorate_sim::internal::generator::{get_key, numbered_key};
-use quorate_sim::load::WatchStart;
-use quorate_sim::random::Stream;
+use quorate_sim::case::load::WatchStart;
+use quorate_sim::engine::clients::workload::generator::{get_key, numbered_key};
+use quorate_sim::runtime::random::Stream;
 use tokio::time::{sleep, timeout};
 
 use crate::history::WatchHistory;
@@ -37,7 +37,6 @@ pub async fn watch(recorder: Arc<HistoryRecorder>, start: Option<WatchStart>, nu
 }
 
 /// Returns a watch from "now" with random options. Its client must merge fragments.
-#[doc(hidden, alias = "unstable")]
 pub fn sample_watch(
     rng: &mut Stream,
     key: Bytes,
@@ -158,7 +157,6 @@ async fn run_watch(
 }
 
 /// Adds a watch to the history, and returns its position there.
-#[doc(hidden, alias = "unstable")]
 pub fn record_watch(
     recorder: &HistoryRecorder,
     client: u64,
@@ -176,7 +174,6 @@ pub fn record_watch(
 
 /// Records a watch response, and returns the revision from which to resume if the watch has to be
 /// recreated.
-#[doc(hidden, alias = "unstable")]
 pub fn record_response(
     recorder: &HistoryRecorder,
     index: usize,

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use quorate_sim::load::{Group, SessionWork, WatchStart, Work};
+use quorate_sim::case::load::{Group, SessionWork, WatchStart, Work};
 
 /// The clients of one run and their parameters.
 #[derive(Clone, Debug)]

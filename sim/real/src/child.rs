@@ -6,12 +6,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use quorate_sim::history::write_line;
-use quorate_sim::internal::comparison::Figures;
-use quorate_sim::internal::page::{self, Findings, HtmlReport};
-use quorate_sim_real::internal::{RunConfig, SupportedScenario, omissions, run, run_upgrade};
+use quorate_sim::oracle::history::write_line;
+use quorate_sim::report::comparison::Figures;
+use quorate_sim::report::page::{self, Findings, HtmlReport};
 use quorate_sim_real::network;
-use quorate_sim_real::world::RunResult;
+use quorate_sim_real::world::{
+    RunConfig, RunResult, SupportedScenario, omissions, run, run_upgrade,
+};
 use serde_json::{Value, json};
 
 use crate::comparison::ENCODED_FIGURES;

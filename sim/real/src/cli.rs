@@ -12,12 +12,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::{Parser, Subcommand};
-use quorate_sim::internal::FaultCoverage;
-use quorate_sim::internal::comparison::Figures;
-use quorate_sim::internal::run::{catch_panics, run_at_most};
-use quorate_sim_real::internal::{check_upgrade, omissions};
+use quorate_sim::engine::run::{catch_panics, run_at_most};
+use quorate_sim::report::comparison::Figures;
+use quorate_sim::scenario::coverage::FaultCoverage;
 use quorate_sim_real::network;
 use quorate_sim_real::server::Server;
+use quorate_sim_real::world::{check_upgrade, omissions};
 use serde_json::{Value, json};
 
 use crate::child::{SingleRun, run_child};

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quorate_sim::internal::comparison::{self, Figures, Row};
+use quorate_sim::report::comparison::{self, Figures, Row};
 use quorate_sim::scenario::Scenario;
 use serde_json::Value;
 

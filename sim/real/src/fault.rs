@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_sim::internal::plan::Direction;
+use quorate_sim::case::plan::Direction;
 
 use crate::network::{Filter, Link};
 

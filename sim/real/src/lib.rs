@@ -24,29 +24,11 @@
 //! `quorate-client`, `quorate_server::embed` and `quorate-sim`.
 #![forbid(unsafe_code)]
 
-#[cfg_attr(doc, doc(hidden))]
 pub mod cluster;
-#[cfg_attr(doc, doc(hidden))]
 pub mod fault;
-#[cfg_attr(doc, doc(hidden))]
 pub mod logs;
-#[cfg_attr(doc, doc(hidden))]
 pub mod network;
-#[cfg_attr(doc, doc(hidden))]
 pub mod operator;
-#[cfg_attr(doc, doc(hidden))]
 pub mod server;
-#[cfg_attr(doc, doc(hidden))]
 pub mod volume;
-#[cfg_attr(doc, doc(hidden))]
 pub mod world;
-
-/// Internal: the entry points of [`world`], with the simulator's typed fault plan.
-#[cfg_attr(doc, doc(hidden, alias = "unstable"))]
-pub mod internal {
-    pub use crate::world::run::{RunConfig, run, run_upgrade};
-    pub use crate::world::supported::{
-        SupportedScenario, omissions, resolve_case, resolve_scenario,
-    };
-    pub use crate::world::upgrade::check_upgrade;
-}

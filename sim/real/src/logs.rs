@@ -5,12 +5,12 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use quorate_core::disk::{Disk, DiskFile};
-use quorate_core::types::Index;
-use quorate_core::wal;
+use quorate_core::files::wal;
+use quorate_core::primitives::disk::{Disk, DiskFile};
+use quorate_core::primitives::types::Index;
 use quorate_proto::raftpb::Entry;
-use quorate_sim::disk::{DiskFaults, SimDisk};
-use quorate_sim::random::{Purpose, Stream};
+use quorate_sim::runtime::disk::{DiskFaults, SimDisk};
+use quorate_sim::runtime::random::{Purpose, Stream};
 
 /// The minimum number of zero bytes that follow the last record in the in-memory copy of a WAL
 /// segment. The WAL reader needs these zeros to detect the end of the segment.
@@ -119,9 +119,9 @@ fn length_without_zeros(mut bytes: &[u8]) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::internal::interface::Write;
-    use quorate_core::types::{ClusterId, MemberId, WriteNumber};
-    use quorate_core::wal::{Metadata, Wal};
+    use quorate_core::files::wal::{Metadata, Wal};
+    use quorate_core::primitives::types::{ClusterId, MemberId, WriteNumber};
+    use quorate_core::protocol::interface::Write;
     use quorate_proto::raftpb::HardState;
 
     use super::*;

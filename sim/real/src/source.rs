@@ -1,8 +1,8 @@
 //! The source of a run's cluster, workload and faults: a scenario file, or the seed alone.
 
-use quorate_sim::internal::options::Case;
+use quorate_sim::case::options::Case;
 use quorate_sim::scenario::{self, Scenario};
-use quorate_sim_real::internal::{SupportedScenario, resolve_case, resolve_scenario};
+use quorate_sim_real::world::{SupportedScenario, resolve_case, resolve_scenario};
 
 /// The argument of the `one` subcommand that selects [`Source::Random`] instead of a file.
 const NO_FILE: &str = "-";

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_sim::check::Property;
-use quorate_sim::internal::comparison::Figures;
+use quorate_sim::engine::check::Property;
+use quorate_sim::report::comparison::Figures;
 use serde_json::Value;
 
 /// The results of one scenario.

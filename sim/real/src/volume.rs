@@ -61,7 +61,6 @@ fn used_bytes(directory: &Path) -> Result<u64, String> {
 
 /// Returns a command prefix that delays every fsync of a server. It works for any binary, and needs
 /// `strace` but no privileges.
-#[doc(hidden, alias = "unstable")]
 pub fn fsync_delay_wrapper(delay: Duration) -> Vec<String> {
     // `-D` runs strace as a detached process, so the process that we spawn is the server itself.
     //

@@ -72,7 +72,6 @@ impl<'a> Search<'a> {
     /// Like [`Self::run`], for several scenarios that have `runs[scenario]` runs each. `run` gets
     /// the scenario and the number of its run. The scenarios get equal shares of a time limit.
     /// Without one, they run in order.
-    #[doc(hidden, alias = "unstable")]
     pub fn run_each<T: Send>(
         self,
         runs: &[u64],
@@ -171,7 +170,6 @@ impl Share {
 
 impl Totals {
     /// Returns whether at least one seed ran, and none failed.
-    #[doc(hidden, alias = "unstable")]
     pub fn passed(self) -> bool {
         self.runs > 0 && self.failed == 0
     }

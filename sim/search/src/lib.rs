@@ -10,7 +10,6 @@ mod corpus;
 mod cpu_timer;
 mod details;
 mod driver;
-#[doc(hidden, alias = "unstable")]
 pub mod junit;
 mod minimize;
 pub mod output;
@@ -20,7 +19,6 @@ mod stuck;
 pub use arguments::{parse_duration, parse_seeds};
 pub use corpus::Corpus;
 pub use cpu_timer::CpuTimer;
-#[doc(hidden, alias = "unstable")]
 pub use details::Details;
 pub use driver::{Search, Totals};
 pub use minimize::{Minimized, Trial, chunks, minimize};

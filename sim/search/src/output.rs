@@ -66,7 +66,6 @@ pub fn list(items: &[String], max: usize) -> String {
 }
 
 /// Escapes control characters, so that text cannot change the terminal, break XML or stop `grep`.
-#[doc(hidden, alias = "unstable")]
 pub fn printable(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
@@ -81,7 +80,6 @@ pub fn printable(text: &str) -> String {
 }
 
 /// Writes a file, and creates its directory if necessary.
-#[doc(hidden, alias = "unstable")]
 pub fn write_file(path: &Path, content: &str) -> Result<(), String> {
     let directory = path.parent().unwrap_or(Path::new(""));
     let written = std::fs::create_dir_all(directory).and_then(|()| std::fs::write(path, content));

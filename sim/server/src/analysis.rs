@@ -1,7 +1,7 @@
 //! The parts of a failure report that need the state of the run.
 
-use quorate_sim::check::{Property, Violation};
-use quorate_sim::record::Record;
+use quorate_sim::engine::check::{Property, Violation};
+use quorate_sim::runtime::record::Record;
 use quorate_sim_search::Details;
 use quorate_sim_search::output::printable;
 use serde_json::{Value, json};

@@ -4,11 +4,11 @@ use std::error::Error;
 use std::time::Duration;
 
 use quorate_backup::{Inventory, ObjectStore as _, Restore, RestorePoint, SnapshotVerifier};
-use quorate_core::offline::Replay;
+use quorate_core::maintenance::offline::Replay;
 use quorate_proto::etcdserverpb as pb;
 use quorate_server::simulated::BackupTarget;
-use quorate_sim::check::{Checked, Violation};
-use quorate_sim::model::Model;
+use quorate_sim::engine::check::{Checked, Violation};
+use quorate_sim::oracle::model::Model;
 use tokio::time::{Instant, sleep};
 
 use crate::world;

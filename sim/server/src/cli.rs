@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
-use quorate_sim::internal::FaultCoverage;
+use quorate_sim::scenario::coverage::FaultCoverage;
 use quorate_sim_search::{Search, parse_duration, parse_seeds};
 use serde_json::Value;
 

@@ -14,7 +14,7 @@ use madsim::runtime::{Handle, NodeHandle};
 use madsim::task::NodeId;
 use quorate_net::rt::simulated as network;
 use quorate_server::simulated::SHUTDOWN_TIMED_OUT;
-use quorate_sim::check::client::Condition;
+use quorate_sim::engine::check::client::Condition;
 
 pub use crate::machines::{client_url, current_machine};
 

@@ -4,8 +4,8 @@ use std::fmt::{self, Display};
 use std::time::Duration;
 
 use quorate_net::client::ClientError;
-use quorate_proto::internal::errors;
-use quorate_sim::check::client::{Condition, Failure, Scope};
+use quorate_proto::errors;
+use quorate_sim::engine::check::client::{Condition, Failure, Scope};
 use quorate_sim_clients::history::{Call, Outcome, Request};
 use tokio::time::sleep;
 

@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::checkpoint;
-use quorate_core::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
-use quorate_sim::check::client::{Condition, Scope};
-use quorate_sim::disk::{SimDisk, SimFile};
+use quorate_core::files::checkpoint;
+use quorate_core::primitives::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
+use quorate_sim::engine::check::client::{Condition, Scope};
+use quorate_sim::runtime::disk::{SimDisk, SimFile};
 
 use crate::{durability, sys, threads, world};
 

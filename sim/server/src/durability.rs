@@ -4,10 +4,11 @@
 //! A real power loss exposes a missing fsync only if it hits a quorum within milliseconds. A
 //! rehearsal needs no such luck, and does not disturb the run.
 
-use quorate_core::offline::Replay;
-use quorate_core::replica::{self, Opened};
-use quorate_core::{lease, wal};
-use quorate_sim::disk::SimDisk;
+use quorate_core::files::wal;
+use quorate_core::machine::replica::{self, Opened};
+use quorate_core::maintenance::offline::Replay;
+use quorate_core::store::lease;
+use quorate_sim::runtime::disk::SimDisk;
 
 use crate::promises::Promises;
 use crate::world;
@@ -66,11 +67,11 @@ fn recover(disk: SimDisk, segment_bytes: u64, promises: &Promises) -> Result<(),
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::internal::interface::Write;
-    use quorate_core::replica::Work;
-    use quorate_core::types::{ClusterId, MemberId, WriteNumber};
+    use quorate_core::machine::replica::Work;
+    use quorate_core::primitives::types::{ClusterId, MemberId, WriteNumber};
+    use quorate_core::protocol::interface::Write;
     use quorate_proto::raftpb::{Entry, HardState};
-    use quorate_sim::random::{Purpose, Stream};
+    use quorate_sim::runtime::random::{Purpose, Stream};
 
     use super::*;
 

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use quorate_net::rt::simulated as network;
-use quorate_sim::internal::ArmedFault;
-use quorate_sim::internal::plan::{Fault, Target};
-use quorate_sim::random::{Purpose, Stream};
+use quorate_sim::case::plan::{Fault, Target};
+use quorate_sim::runtime::random::{Purpose, Stream};
+use quorate_sim::scenario::coverage::ArmedFault;
 use quorate_sim_clients::plan::{ClusterView as _, FaultSchedule};
 use tokio::time::{Instant, sleep};
 

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use quorate_core::policy::Policies;
-use quorate_sim::internal::plan::{
+use quorate_core::decisions::policy::Policies;
+use quorate_sim::case::load::SessionWork;
+use quorate_sim::case::plan::{
     Action, Direction, Extent, Fault, RotTarget, Shape, Target, Trigger,
 };
-use quorate_sim::load::SessionWork;
-use quorate_sim::random::{Purpose, Stream};
+use quorate_sim::runtime::random::{Purpose, Stream};
 
 use crate::member::LinkQuality;
 use crate::options::Options;

@@ -6,13 +6,13 @@ use std::io::Write as _;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_core::internal::interface::{Input, Output, Write};
-use quorate_core::node::{LogContents, Status};
-use quorate_core::types::MemberId;
+use quorate_core::machine::node::{LogContents, Status};
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::{Input, Output, Write};
 use quorate_net::rt::simulated::{End, Events, Observed};
 use quorate_proto::etcdserverpb::AlarmType;
 use quorate_server::simulated::{Director, ThreadBody, UsageProbe};
-use quorate_sim::check::client::{Condition, Scope};
+use quorate_sim::engine::check::client::{Condition, Scope};
 
 use crate::machines::{current_machine, member_at};
 use crate::member::Role;
@@ -305,7 +305,7 @@ fn on_status(world: &mut World, machine: usize, id: MemberId, status: Status) {
     }
     if world.members[machine].id() != Some(id) {
         world.members[machine].promises = Default::default();
-        if quorate_core::repair::is_rejoining_voter(id) {
+        if quorate_core::primitives::repair::is_rejoining_voter(id) {
             world.on_event("member.rejoined", machine);
         }
     }

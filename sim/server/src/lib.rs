@@ -31,7 +31,6 @@
 mod analysis;
 mod backups;
 mod child;
-#[doc(hidden)]
 pub mod cli;
 pub mod cluster;
 mod contract;

@@ -5,7 +5,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use quorate_sim::check::client::{Condition, Failure};
+use quorate_sim::engine::check::client::{Condition, Failure};
 use tokio::time::timeout;
 
 use crate::contract::{self, COMPACTION_DELAY, Caller, MONITOR_DELAY};
@@ -91,7 +91,7 @@ pub(crate) fn overdue(caller: Caller, wait: Wait, since: Duration, reason: &str)
 mod tests {
     use std::future::pending;
 
-    use quorate_sim::check::client::Scope;
+    use quorate_sim::engine::check::client::Scope;
 
     use super::*;
     use crate::features::{Features, Route};

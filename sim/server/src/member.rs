@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_core::node::Status;
-use quorate_core::types::MemberId;
+use quorate_core::machine::node::Status;
+use quorate_core::primitives::types::MemberId;
 
 use crate::promises::Promises;
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_sim::check::client::{Condition, Failure, Scope, Topology};
-use quorate_sim::internal::plan::Action::{LostDisk, ReplaceMember, Resize, UpdateUrls};
-use quorate_sim::internal::plan::Field;
+use quorate_sim::case::plan::Action::{LostDisk, ReplaceMember, Resize, UpdateUrls};
+use quorate_sim::case::plan::Field;
+use quorate_sim::engine::check::client::{Condition, Failure, Scope, Topology};
 use quorate_sim_clients::plan::ClusterView;
 
 use crate::cluster::Cluster;

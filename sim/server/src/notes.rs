@@ -1,6 +1,6 @@
 //! Describes faults and clients' calls, for the trace and the timeline.
 
-use quorate_sim::record::summary;
+use quorate_sim::runtime::record::summary;
 use quorate_sim_clients::history::{Call, Outcome, Request};
 
 use crate::timeline::Location;

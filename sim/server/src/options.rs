@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use quorate_server::simulated::Tuning;
-use quorate_sim::internal::options::Case;
-use quorate_sim::internal::plan;
-use quorate_sim::load::WatchStart;
-use quorate_sim::random::{Purpose, Stream};
+use quorate_sim::case::load::WatchStart;
+use quorate_sim::case::options::Case;
+use quorate_sim::case::plan;
+use quorate_sim::runtime::random::{Purpose, Stream};
 use quorate_sim_clients::workload::{ClientWorkload, RequestMix};
 
 /// The longest fault phase of a random run. Some runs of `quorate-sim` last for minutes, which

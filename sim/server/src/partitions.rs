@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_sim::check::client::Condition;
+use quorate_sim::engine::check::client::Condition;
 use tokio::time::Instant;
 
 use crate::cluster::Cluster;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use quorate_net::peer::limits::IO_TIMEOUT;
 use quorate_net::rt::simulated as network;
-use quorate_sim::check::client::Condition;
-use quorate_sim::check::{Checked, Violation};
+use quorate_sim::engine::check::client::Condition;
+use quorate_sim::engine::check::{Checked, Violation};
 use quorate_sim_clients::convergence::ConvergenceTimeouts;
 use quorate_sim_clients::plan::ClusterView as _;
 use tokio::time::{Instant, sleep};

@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 
-use quorate_core::internal::interface::Write;
-use quorate_core::node::LogContents;
-use quorate_core::types::WriteNumber;
+use quorate_core::machine::node::LogContents;
+use quorate_core::primitives::types::WriteNumber;
+use quorate_core::protocol::interface::Write;
 
 /// A lower bound on the state that a member must recover after a power loss.
 #[derive(Clone, Debug, Default)]

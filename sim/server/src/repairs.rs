@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_sim::random::Stream;
+use quorate_sim::runtime::random::Stream;
 use tokio::time::Instant;
 
 use crate::partitions::Partitions;

@@ -4,10 +4,10 @@
 //! appends of 1 MiB, as in etcd, but a seed can lower it to a single entry. The fastest majority
 //! then commits entries faster than the other followers can receive them.
 
-use quorate_core::internal::interface::APPEND_BYTES_MAX;
+use quorate_core::protocol::interface::APPEND_BYTES_MAX;
 use quorate_net::rt::tunable;
 use quorate_proto::raftpb::{Message, MessageType};
-use quorate_sim::check::client::Condition;
+use quorate_sim::engine::check::client::Condition;
 
 use crate::monitor::CATCH_UP;
 use crate::world::World;
@@ -41,9 +41,9 @@ pub(crate) fn on_send(world: &mut World, follower: usize, message: &Message) {
 mod tests {
     use std::time::Duration;
 
-    use quorate_core::internal::interface::Write;
+    use quorate_core::protocol::interface::Write;
     use quorate_proto::raftpb::Entry;
-    use quorate_sim::check::client::Failure;
+    use quorate_sim::engine::check::client::Failure;
     use quorate_sim_clients::member_log::MemberLog;
     use tokio::time::sleep;
 
@@ -67,7 +67,7 @@ mod tests {
     /// Commits three entries, and sends m1 each of `indexes` after a pause of five seconds. Returns
     /// whether m1 has an excuse after each append.
     fn excuses<const N: usize>(sizes: u64, indexes: [u64; N]) -> [bool; N] {
-        let _sizes = quorate_core::sizes::vary(sizes);
+        let _sizes = quorate_core::primitives::sizes::vary(sizes);
         madsim::runtime::Runtime::new().block_on(async move {
             let mut options = Options::sample_with_plan(1).0;
             options.members = 3;

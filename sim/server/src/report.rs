@@ -3,8 +3,8 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use quorate_sim::internal::run::Failure;
-use quorate_sim::record::Record;
+use quorate_sim::engine::run::Failure;
+use quorate_sim::runtime::record::Record;
 use quorate_sim_search::{Report, Trial, minimize};
 use serde_json::Value;
 

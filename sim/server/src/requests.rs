@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_core::availability::Extension;
-use quorate_core::internal::interface;
+use quorate_core::decisions::availability::Extension;
+use quorate_core::protocol::interface;
 use quorate_net::client::ClientError;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::{Entry, Message, MessageType};
@@ -119,7 +119,7 @@ impl RequestTracker {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::types::LeaseId;
+    use quorate_core::primitives::types::LeaseId;
 
     use super::*;
 

@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use madsim::runtime::Handle;
-use quorate_core::lease;
+use quorate_core::store::lease;
 use quorate_net::rt::simulated as network;
-use quorate_sim::check::ledger::Committed;
-use quorate_sim::check::{Checked, Facts, Violation};
-use quorate_sim::trace::TraceHash;
+use quorate_sim::engine::check::ledger::Committed;
+use quorate_sim::engine::check::{Checked, Facts, Violation};
+use quorate_sim::runtime::trace::TraceHash;
 use quorate_sim_clients::checker::{CheckCounts, LogChecker};
 use quorate_sim_clients::convergence::{self, ConvergenceTimeouts, MemberClient};
 use quorate_sim_clients::history::{Call, Outcome};
@@ -78,7 +78,7 @@ pub(crate) enum Output {
 /// Runs `seed` on the current thread. The thread must be new, because thread-local state from an
 /// earlier run would affect the result.
 pub(crate) fn run(seed: u64, options: Options, features: Features, output: Output) -> Report {
-    let _sizes = quorate_core::sizes::vary(features.sizes);
+    let _sizes = quorate_core::primitives::sizes::vary(features.sizes);
     let mut config = madsim::Config::default();
     config.net.send_latency = options.delay.0..options.delay.1;
     let mut runtime = madsim::runtime::Runtime::with_seed_and_config(seed, config);

@@ -16,10 +16,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_server::simulated::Tuning;
-use quorate_sim::internal::deployment::Deployment;
-use quorate_sim::internal::options::{Case, Options as CoreOptions};
-use quorate_sim::internal::plan::{Action, Fault};
-use quorate_sim::load::{Group, Work};
+use quorate_sim::case::deployment::Deployment;
+use quorate_sim::case::load::{Group, Work};
+use quorate_sim::case::options::{Case, Options as CoreOptions};
+use quorate_sim::case::plan::{Action, Fault};
 use quorate_sim::scenario::Scenario;
 use quorate_sim_clients::workload::ClientWorkload;
 

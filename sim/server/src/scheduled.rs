@@ -14,9 +14,9 @@ use std::time::Duration;
 use madsim::net::NetSim;
 use quorate_net::rt::simulated as network;
 use quorate_proto::etcdserverpb::MoveLeaderRequest;
-use quorate_sim::check::client::{Condition, Scope};
-use quorate_sim::internal::plan::{Action, Direction, Fault, RotTarget, Shape, engine_only};
-use quorate_sim::random::Stream;
+use quorate_sim::case::plan::{Action, Direction, Fault, RotTarget, Shape, engine_only};
+use quorate_sim::engine::check::client::{Condition, Scope};
+use quorate_sim::runtime::random::Stream;
 use quorate_sim_clients::partition::blocked_links;
 use quorate_sim_clients::plan::ClusterView as _;
 use tokio::time::{Instant, timeout};
@@ -168,7 +168,7 @@ fn inject_momentary(
             let sector = disk.rot(|path| match target {
                 RotTarget::Anywhere => true,
                 RotTarget::Log => path.ends_with(".wal"),
-                RotTarget::Checkpoint => path == quorate_core::checkpoint::DATABASE,
+                RotTarget::Checkpoint => path == quorate_core::files::checkpoint::DATABASE,
             });
             world::note(|| format!("bit rot in {sector:?}"));
         }

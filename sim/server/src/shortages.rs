@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_sim::check::client::{Condition, Failure, Scope};
+use quorate_sim::engine::check::client::{Condition, Failure, Scope};
 
 use crate::contract::{COMPACTION_DELAY, Caller, require};
 use crate::features::{NOISY_PREFIX, Route};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use prost::Message as _;
 use quorate_proto::etcdserverpb::AlarmType;
-use quorate_sim::model::{Change, Model};
+use quorate_sim::oracle::model::{Change, Model};
 use quorate_sim_clients::member_log::MemberLog;
 
 use crate::features::NOISY_PREFIX;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_sim::internal::plan::{Action, Extent, Fault, Field, Trigger, engine_only};
+use quorate_sim::case::plan::{Action, Extent, Fault, Field, Trigger, engine_only};
 
 /// The events that can trigger a fault.
 const EVENTS: [&str; 5] = [

@@ -4,5 +4,4 @@ pub mod deployment;
 pub mod load;
 pub mod options;
 pub mod plan;
-#[doc(hidden)]
 pub mod points;

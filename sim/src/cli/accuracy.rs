@@ -8,14 +8,14 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use quorate_sim::budget;
-use quorate_sim::internal::bugs::{
+use quorate_sim::case::options::Suite;
+use quorate_sim::runtime::budget;
+use quorate_sim::search::bugs::{
     BugTarget, Detection, Diagnosis, Grouping, Runs, SEARCH_SEED_STRIDE, Verdict,
     parallel_for_each, site,
 };
-use quorate_sim::internal::cause::Attribution;
-use quorate_sim::internal::options::Suite;
-use quorate_sim::parallel::parallel_map;
+use quorate_sim::search::cause::Attribution;
+use quorate_sim::search::parallel::parallel_map;
 
 use super::case_source::CaseSource;
 use super::output::ProgressTimer;

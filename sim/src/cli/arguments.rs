@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use quorate_sim::internal::FaultCoverage;
-use quorate_sim::internal::options::{Branch, Suite};
+use quorate_sim::case::options::{Branch, Suite};
+use quorate_sim::scenario::coverage::FaultCoverage;
 use quorate_sim::scenario::{self, Scenario, ScenarioError};
 pub(crate) use quorate_sim_search::{parse_duration, parse_seeds};
 

@@ -7,15 +7,15 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use quorate_sim::budget::Budget;
-use quorate_sim::internal::cause::{Attribution, Cause, Headline, Need, text};
-use quorate_sim::internal::page::{self, Findings, HtmlReport};
-use quorate_sim::internal::run::Failure;
-use quorate_sim::internal::shrink::{Failing, Shrinker, run_case};
-use quorate_sim::internal::write_scenario;
-use quorate_sim::record::record;
+use quorate_sim::engine::run::Failure;
+use quorate_sim::report::page::{self, Findings, HtmlReport};
+use quorate_sim::runtime::budget::Budget;
+use quorate_sim::runtime::record::record;
+use quorate_sim::runtime::version;
 use quorate_sim::scenario::Scenario;
-use quorate_sim::version;
+use quorate_sim::scenario::write::write as write_scenario;
+use quorate_sim::search::cause::{Attribution, Cause, Headline, Need, text};
+use quorate_sim::search::shrink::{Failing, Shrinker, run_case};
 use quorate_sim_search::Report;
 
 use super::case_source::CaseSource;
@@ -238,7 +238,7 @@ pub(super) fn to_regression_test(name: &str, scenario: &str, failure: &Failure) 
     format!(
         r##"//! Regression test for {checker}: {rule}
 
-use quorate_sim::run::run_scenario;
+use quorate_sim::engine::run::run_scenario;
 use quorate_sim::scenario::Scenario;
 
 const SCENARIO: &str = r#"{scenario}"#;

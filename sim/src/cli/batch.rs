@@ -4,9 +4,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use quorate_sim::internal::guide::{Guide, Path};
-use quorate_sim::internal::options::Branch;
-use quorate_sim::internal::run::SeedReport;
+use quorate_sim::case::options::Branch;
+use quorate_sim::engine::run::SeedReport;
+use quorate_sim::search::guide::{Guide, Path};
 use quorate_sim_search::{CpuTimer, Job, Search};
 
 use super::case_source::CaseSource;

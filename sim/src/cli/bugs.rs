@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use quorate_core::bugs::{self, Bug};
 use quorate_etcd_cli::table::Table;
-use quorate_sim::internal::bugs::{BugTarget, Detection, Search, SearchResult, site};
+use quorate_sim::search::bugs::{BugTarget, Detection, Search, SearchResult, site};
 use serde_json::json;
 
 use super::arguments::cores;

@@ -3,8 +3,8 @@
 
 use std::env;
 
-use quorate_sim::internal::options::{Branch, Case, Options, Suite};
-use quorate_sim::internal::run::{SeedReport, run_at_most, run_scenario};
+use quorate_sim::case::options::{Branch, Case, Options, Suite};
+use quorate_sim::engine::run::{SeedReport, run_at_most, run_scenario};
 use quorate_sim::scenario::Scenario;
 use quorate_sim_search::output::shell_quote;
 
@@ -170,7 +170,7 @@ pub(crate) fn simulator_command(arguments: &str) -> String {
             shell_quote(&path.to_string_lossy())
         }
     };
-    let (bug, build) = (bug_argument(), quorate_sim::version::current());
+    let (bug, build) = (bug_argument(), quorate_sim::runtime::version::current());
     format!("{program} {arguments}{bug} --found-with {build}")
 }
 

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_sim::internal::cause::{Attribution, Cause, Headline, Origin, group, text};
-use quorate_sim::internal::shrink::Failing;
-use quorate_sim::version;
+use quorate_sim::runtime::version;
+use quorate_sim::search::cause::{Attribution, Cause, Headline, Origin, group, text};
+use quorate_sim::search::shrink::Failing;
 use serde_json::{Value, json};
 
 use super::arguments::cores;

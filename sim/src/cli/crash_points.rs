@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 use std::time::Instant;
 
-use quorate_sim::crash_points::SWEEPS;
+use quorate_sim::search::crash_points::SWEEPS;
 
 use super::case_source::simulator_command;
 use super::output::verdict;

@@ -3,7 +3,7 @@
 use std::io::{IsTerminal as _, Write as _, stdin, stdout};
 use std::process::ExitCode;
 
-use quorate_sim::debug::Session;
+use quorate_sim::report::debug::Session;
 
 use super::arguments::SeedArguments;
 use super::case_source::CaseSource;

@@ -4,11 +4,11 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use quorate_sim::internal::cause::{fault_label, seconds};
-use quorate_sim::internal::deployment::{Deployment, TrafficWork};
-use quorate_sim::internal::options::{Case, Options};
-use quorate_sim::internal::plan::{Fault, Target, Trigger};
-use quorate_sim::load::{self, Group, WatchStart, Work};
+use quorate_sim::case::deployment::{Deployment, TrafficWork};
+use quorate_sim::case::load::{self, Group, WatchStart, Work};
+use quorate_sim::case::options::{Case, Options};
+use quorate_sim::case::plan::{Fault, Target, Trigger};
+use quorate_sim::search::cause::{fault_label, seconds};
 
 use super::arguments::SourceArguments;
 use super::case_source::CaseSource;

@@ -3,10 +3,10 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_sim::budget::Budget;
-use quorate_sim::internal::cause::{Attribution, Headline, text};
-use quorate_sim::internal::run::Failure;
-use quorate_sim::record::Record;
+use quorate_sim::engine::run::Failure;
+use quorate_sim::runtime::budget::Budget;
+use quorate_sim::runtime::record::Record;
+use quorate_sim::search::cause::{Attribution, Headline, text};
 
 use super::artifacts::InitialReport;
 use super::case_source::CaseSource;

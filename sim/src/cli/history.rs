@@ -6,10 +6,10 @@ use std::io::{BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use quorate_sim::history::{self, read_lines, write_elle, write_line, write_porcupine};
-use quorate_sim::internal::run::run_at_most;
-use quorate_sim::load::{Group, Work};
-use quorate_sim::record::record;
+use quorate_sim::case::load::{Group, Work};
+use quorate_sim::engine::run::run_at_most;
+use quorate_sim::oracle::history::{self, read_lines, write_elle, write_line, write_porcupine};
+use quorate_sim::runtime::record::record;
 
 use super::CommandResult;
 use super::arguments::find_one;

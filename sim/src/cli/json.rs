@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use quorate_sim::internal::cause::{Attribution, Headline};
-use quorate_sim::internal::options::Suite;
-use quorate_sim::internal::plan::fault_names;
-use quorate_sim::record::Record;
-use quorate_sim::{points, version};
+use quorate_sim::case::options::Suite;
+use quorate_sim::case::plan::fault_names;
+use quorate_sim::case::points;
+use quorate_sim::runtime::record::Record;
+use quorate_sim::runtime::version;
+use quorate_sim::search::cause::{Attribution, Headline};
 use serde_json::{Value, json};
 
 use super::artifacts::InitialReport;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Instant;
 
-use quorate_sim::history::{HistoryError, read_lines};
+use quorate_sim::oracle::history::{HistoryError, read_lines};
 
 use super::CommandResult;
 

@@ -7,7 +7,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use quorate_sim::budget::{self, Budget};
+use quorate_sim::runtime::budget::{self, Budget};
 
 use super::interrupt;
 

@@ -43,8 +43,8 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use quorate_sim::internal::options::Suite;
-use quorate_sim::internal::run::catch_panics;
+use quorate_sim::case::options::Suite;
+use quorate_sim::engine::run::catch_panics;
 use quorate_sim_search::output::{self, emit};
 
 use arguments::RunArguments;
@@ -151,7 +151,7 @@ pub(crate) fn main() -> ExitCode {
     if let Some(warning) = arguments
         .found_with
         .as_deref()
-        .and_then(quorate_sim::version::mismatch)
+        .and_then(quorate_sim::runtime::version::mismatch)
     {
         eprintln!("{warning}");
     }

@@ -14,8 +14,8 @@ use std::io::BufRead as _;
 use std::process::ExitCode;
 
 use quorate_core::bugs::{Effect, survey};
-use quorate_sim::check::keep_going;
-use quorate_sim::internal::run::run_at_most;
+use quorate_sim::engine::check::keep_going;
+use quorate_sim::engine::run::run_at_most;
 use quorate_sim::scenario::ScenarioError;
 use serde_json::json;
 

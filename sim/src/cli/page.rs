@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use quorate_sim::internal::page::{self, Findings};
-use quorate_sim::record::record;
+use quorate_sim::report::page::{self, Findings};
+use quorate_sim::runtime::record::record;
 
 use super::arguments::SeedArguments;
 use super::explain::explain;

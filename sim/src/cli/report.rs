@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
-use quorate_sim::check::client::Condition;
-use quorate_sim::check::{Facts, PROPERTIES};
-use quorate_sim::internal::FaultCoverage;
-use quorate_sim::internal::cause::fault_label;
-use quorate_sim::internal::comparison::{Figures, Row};
-use quorate_sim::internal::options::Suite;
-use quorate_sim::internal::plan::{ALTERED, KINDS, LOST_QUORUM, fault_names, is_recovery_test};
+use quorate_sim::case::options::Suite;
+use quorate_sim::case::plan::{ALTERED, KINDS, LOST_QUORUM, fault_names, is_recovery_test};
+use quorate_sim::engine::check::client::Condition;
+use quorate_sim::engine::check::{Facts, PROPERTIES};
+use quorate_sim::report::comparison::{Figures, Row};
 use quorate_sim::scenario::ObservedCoverage;
+use quorate_sim::scenario::coverage::FaultCoverage;
+use quorate_sim::search::cause::fault_label;
 
 use super::batch::{Batch, FinishedRun};
 use super::case_source::CaseSource;
@@ -275,7 +275,10 @@ impl<'a> Report<'a> {
             count(total.counts.get(name).copied().unwrap_or_default(), noun)
         };
         row("Ran:", self.describe_sources());
-        row("Simulator:", quorate_sim::version::current().to_owned());
+        row(
+            "Simulator:",
+            quorate_sim::runtime::version::current().to_owned(),
+        );
         let simulated = total.simulated_ns as f64 / 1e9;
         let time = number(simulated.round() as u64);
         let all_events = count(total.events, "event");

@@ -2,9 +2,9 @@
 
 use std::process::ExitCode;
 
-use quorate_sim::internal::FaultCoverage;
-use quorate_sim::internal::cause::{Attribution, Headline, text};
-use quorate_sim::record::record;
+use quorate_sim::runtime::record::record;
+use quorate_sim::scenario::coverage::FaultCoverage;
+use quorate_sim::search::cause::{Attribution, Headline, text};
 
 use super::arguments::SeedArguments;
 use super::case_source::CaseSource;
@@ -32,7 +32,7 @@ pub(super) fn reproduce(seed: u64, source: &CaseSource, quiet: bool) -> ExitCode
     source.warn(seed..=seed, true);
     if !quiet {
         emit(explain(source, seed));
-        emit(quorate_sim::trace::LEGEND);
+        emit(quorate_sim::runtime::trace::LEGEND);
     }
     let report = source.run(seed, !quiet);
     let (name, events) = (source.describe(seed), report.events);

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use quorate_sim::budget::Budget;
-use quorate_sim::internal::comparison;
-use quorate_sim::internal::options::Suite;
+use quorate_sim::case::options::Suite;
+use quorate_sim::report::comparison;
+use quorate_sim::runtime::budget::Budget;
 use quorate_sim_search::junit::{self, Status, TestCase};
 use quorate_sim_search::output::write_file;
 

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use quorate_sim::internal::cause::text;
-use quorate_sim::internal::shrink::Failing;
+use quorate_sim::search::cause::text;
+use quorate_sim::search::shrink::Failing;
 
 use super::arguments::{SeedArguments, cores, parse_duration};
 use super::failures::MISSED_BOUND;

@@ -1,11 +1,11 @@
 //! The tables that `run --verbose` prints.
 
 use quorate_etcd_cli::table::Table;
-use quorate_sim::check::Property;
-use quorate_sim::check::client::Condition;
-use quorate_sim::internal::cause::fault_label;
-use quorate_sim::points;
+use quorate_sim::case::points;
+use quorate_sim::engine::check::Property;
+use quorate_sim::engine::check::client::Condition;
 use quorate_sim::scenario::Scenario;
+use quorate_sim::search::cause::fault_label;
 
 use super::output::emit;
 use super::report::{Report, Summary};

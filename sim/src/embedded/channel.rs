@@ -6,8 +6,8 @@ use std::rc::Rc;
 use std::task::Waker;
 use std::time::Duration;
 
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::types::MemberId;
+use quorate_core::files::checkpoint::MemberRecord;
+use quorate_core::primitives::types::MemberId;
 
 use crate::engine::clients::application::{ChannelId, Message};
 use crate::engine::world::World;

@@ -7,8 +7,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::Response;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::protocol::interface::Response;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request as Operation;

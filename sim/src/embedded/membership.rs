@@ -1,9 +1,9 @@
 //! Membership changes in a simulated cluster: methods of `Cluster` that add machines or shut them
 //! down for good, and methods of `Client` that add, promote and remove members.
 
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::{MembersChange, Response};
+use quorate_core::files::checkpoint::MemberRecord;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::protocol::interface::{MembersChange, Response};
 
 use super::Cluster;
 use super::client::{Client, Error};
@@ -70,7 +70,9 @@ impl Cluster {
     /// member is not running.
     pub fn content(&self, member: usize) -> Option<(i64, u32)> {
         let view = self.node(member)?.view();
-        let hashed = view.hash_kv(quorate_core::types::Revision(0)).ok()?;
+        let hashed = view
+            .hash_kv(quorate_core::primitives::types::Revision(0))
+            .ok()?;
         Some((view.revision().0, hashed.hash))
     }
 }

@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use quorate_core::checkpoint::{self, Contents, DATABASE, DIRECTORY, MemberRecord};
-use quorate_core::disk::{Disk as _, DiskFile as _};
-use quorate_core::types::{MemberId, Term};
+use quorate_core::files::checkpoint::{self, Contents, DATABASE, DIRECTORY, MemberRecord};
+use quorate_core::primitives::disk::{Disk as _, DiskFile as _};
+use quorate_core::primitives::types::{MemberId, Term};
 use quorate_proto::raftpb::ConfState;
 
 use super::{Cluster, Options};

@@ -104,8 +104,8 @@ use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorate_core::node::Node;
-use quorate_core::types::MemberId;
+use quorate_core::machine::node::Node;
+use quorate_core::primitives::types::MemberId;
 
 use self::channel::{Shared, nanos};
 use self::faults::Nemesis;

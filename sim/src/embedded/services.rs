@@ -8,11 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt as _};
 use quorate_client::{Code, Status, transport};
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::Response;
-use quorate_core::node::Node;
-use quorate_core::request;
-use quorate_core::types::MemberId;
+use quorate_core::machine::node::Node;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::Response;
+use quorate_core::store::request;
 use quorate_proto::etcdserverpb as pb;
 use tokio::sync::mpsc::UnboundedSender;
 

@@ -16,7 +16,7 @@
 
 mod backup;
 pub mod check;
-pub(crate) mod clients;
+pub mod clients;
 mod faults;
 pub(crate) mod machine;
 mod members;

@@ -1,5 +1,4 @@
 //! The reference model of etcd, and the linearizability checker.
 
 pub mod history;
-#[doc(hidden)]
 pub mod model;

@@ -2,9 +2,6 @@
 //! the figures of many runs.
 
 pub mod comparison;
-#[doc(hidden)]
 pub mod debug;
-#[doc(hidden)]
 pub mod evidence;
-#[doc(hidden)]
 pub mod page;

@@ -8,7 +8,7 @@
 
 use std::ops::RangeInclusive;
 
-use quorate_core::types::Time;
+use quorate_core::primitives::types::Time;
 
 use crate::runtime::random::{Purpose, Stream};
 

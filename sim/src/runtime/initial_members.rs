@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::member::member_id;
-use quorate_core::types::MemberId;
+use quorate_core::files::checkpoint::MemberRecord;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::state::member::member_id;
 
 /// An upper bound on the number of initial members in any run.
 const MAX_MEMBERS: u64 = 20;

@@ -5,7 +5,7 @@
 
 use std::ops::{Index, IndexMut};
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 /// A map with one value per member, which iterates in member ID order.
 #[derive(Clone, Debug)]

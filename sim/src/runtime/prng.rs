@@ -2,7 +2,7 @@
 //! run's seed, a [`Purpose`], a node number and a counter. Here, a node is any simulated actor that
 //! uses random values, such as a member or a client.
 
-use quorate_core::internal::{GOLDEN_GAMMA, mix};
+use quorate_core::primitives::splitmix::{GOLDEN_GAMMA, mix};
 
 /// Identifies what a stream of random numbers is used for. Each purpose has its own independent
 /// streams.

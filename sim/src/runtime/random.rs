@@ -7,7 +7,7 @@
 //! the number of the member or client that owns it.
 
 pub use crate::runtime::prng::Purpose;
-pub use quorate_core::internal::mix;
+pub use quorate_core::primitives::splitmix::mix;
 
 use crate::runtime::decisions;
 use crate::runtime::prng::{sample, stream_key};

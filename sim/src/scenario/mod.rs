@@ -10,11 +10,10 @@
 //! [`Scenario::parse`] validates a file once. [`Scenario::options`] then turns the result into the
 //! options of a run, once per seed.
 
-pub(crate) mod availability;
+pub mod availability;
 pub(crate) mod bounds;
-#[doc(hidden)]
 pub mod chaos;
-pub(crate) mod coverage;
+pub mod coverage;
 mod deployment;
 mod expect;
 mod fault;
@@ -29,9 +28,9 @@ mod source;
 mod table;
 #[cfg(test)]
 mod tests;
-pub(crate) mod variants;
+pub mod variants;
 mod when;
-pub(crate) mod write;
+pub mod write;
 
 use toml::de::DeTable;
 
@@ -186,7 +185,6 @@ impl Scenario {
     }
 
     /// Resolves the scenario's random choices for `seed`.
-    #[doc(hidden)]
     pub fn sample(&self, seed: u64) -> Case {
         let sampler = Sampler::new(seed);
         let mut case = self.settings.sample(seed);
@@ -206,32 +204,27 @@ impl Scenario {
     }
 
     /// Returns the values that distinguish this scenario from the other variants of its file.
-    #[doc(hidden, alias = "unstable")]
     pub fn variant(&self) -> Option<&Variant> {
         self.variant.as_ref()
     }
 
     /// Returns whether `[expect]` has bounds.
-    #[doc(hidden, alias = "unstable")]
     pub fn has_bounds(&self) -> bool {
         !self.bounds.is_empty()
     }
 
     /// Returns whether `[expect]` bounds the failed requests or their latency.
-    #[doc(hidden, alias = "unstable")]
     pub fn bounds_requests(&self) -> bool {
         self.bounds.counts_requests()
     }
 
     /// Returns whether the scenario is run for its figures, and not only for its verdict.
-    #[doc(hidden, alias = "unstable")]
     pub fn is_measured(&self) -> bool {
         let has_deployment = self.settings.deployment != Deployment::default();
         has_deployment || self.has_bounds() || self.variant.is_some()
     }
 
     /// Returns the number of operations that each `[[load]]` with a `rate` asks for in `seed`.
-    #[doc(hidden, alias = "unstable")]
     pub fn requested_operations(&self, seed: u64) -> Vec<Option<f64>> {
         let seconds = self.settings.sample(seed).options.safety_ns as f64 / 1e9;
         let rates = (1..).zip(&self.loads);
@@ -248,7 +241,6 @@ impl Scenario {
 
     /// Returns the name and the repeat of each fault in the plan of `seed`, followed by the faults
     /// that the seed may have left out.
-    #[doc(hidden, alias = "unstable")]
     pub fn fault_names(&self, seed: u64) -> Vec<(String, i64)> {
         let (absent, mut names) = (self.absent_faults(seed), Vec::new());
         for spec in self.faults.iter().filter(|it| !absent.contains(&it.id)) {
@@ -264,7 +256,6 @@ impl Scenario {
 
     /// Returns the warnings to print before running `seeds`: one for each impossible setting, and
     /// one if the scenario has bounds that the caller does not check.
-    #[doc(hidden, alias = "unstable")]
     pub fn warnings(&self, seeds: impl Iterator<Item = u64>, checks_bounds: bool) -> Vec<String> {
         /// Enough seeds to reach most values of a range, however many seeds will run.
         const SEEDS_MAX: usize = 100;

@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use quorate_core::internal::interface::APPEND_BYTES_MAX;
+use quorate_core::protocol::interface::APPEND_BYTES_MAX;
 
 use super::bounds::Bounds;
 use super::sampler::{Choice, Sampler};

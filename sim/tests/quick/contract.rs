@@ -1,6 +1,6 @@
 //! Tests the client contract that both simulator tiers share. Times are in seconds.
 
-use quorate_sim::check::client::{Condition, Contract, Failure, Overdue, Scope, Topology};
+use quorate_sim::engine::check::client::{Condition, Contract, Failure, Overdue, Scope, Topology};
 
 const SECOND: u64 = 1_000_000_000;
 const MEMBERS: &[u64] = &[1, 2, 3];

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_sim::embedded::{Client, Cluster, Error, Options};
-use quorate_sim::history::{self, History, HistoryError, KeyValue, Operation, StepResult};
+use quorate_sim::oracle::history::{self, History, HistoryError, KeyValue, Operation, StepResult};
 
 /// Writes and reads one key repeatedly, and appends each operation with its result and timing to
 /// `history`.

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_sim::check::Facts;
-use quorate_sim::run::run_scenario;
+use quorate_sim::engine::check::Facts;
+use quorate_sim::engine::run::run_scenario;
 use quorate_sim::scenario::{ObservedCoverage, Scenario};
 
 #[test]

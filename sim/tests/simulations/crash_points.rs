@@ -1,8 +1,8 @@
 //! Cuts the power at a sample of a run's disk operations (crash points), and checks that no data is
 //! lost. The command `quorate-sim crash-points` tests every crash point.
 
-use quorate_sim::crash_points::{OPERATIONS, SWEEPS};
-use quorate_sim::run::catch_panics;
+use quorate_sim::engine::run::catch_panics;
+use quorate_sim::search::crash_points::{OPERATIONS, SWEEPS};
 
 #[test]
 fn no_data_is_lost_at_sampled_crash_points() {

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use quorate_sim::options::Suite;
-use quorate_sim::run::{SeedReport, run_at_most};
+use quorate_sim::case::options::Suite;
+use quorate_sim::engine::run::{SeedReport, run_at_most};
 
 /// Enough seeds to reach the rarest required event.
 const REPAIR_SEEDS: u64 = 200;
@@ -98,7 +98,7 @@ fn a_seed_always_gives_the_same_trace() {
 
 #[test]
 fn the_debugger_sees_the_faults_and_uploads_of_a_backup_script() {
-    let (_, record) = quorate_sim::record::record(|| run(Suite::Backup, 1));
+    let (_, record) = quorate_sim::runtime::record::record(|| run(Suite::Backup, 1));
     let events: Vec<_> = (0..record.events.len())
         .map(|it| record.describe(it))
         .collect();

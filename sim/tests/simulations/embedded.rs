@@ -8,7 +8,7 @@ use std::process::Command;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorate_core::RequestError;
+use quorate_core::primitives::error::RequestError;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_sim::embedded::{self, Client, Cluster, Error, Options};
 
@@ -399,7 +399,7 @@ fn text_after<'t>(lines: &'t [String], marker: &str) -> &'t str {
 
 /// Returns the part of a reproduce command that follows `QUORATE_CASE`.
 fn rerun_command(test: &str) -> String {
-    let build = quorate_sim::version::current();
+    let build = quorate_sim::runtime::version::current();
     format!("QUORATE_FOUND_WITH={build} cargo test -p quorate-sim embedded::{test}")
 }
 

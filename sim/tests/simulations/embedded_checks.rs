@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quorate_sim::embedded::{Client, Cluster, Options, check_seeds};
-use quorate_sim::random::{Purpose, Stream};
+use quorate_sim::runtime::random::{Purpose, Stream};
 
 /// Sends requests that the engine's own workloads avoid: empty keys, shared and reused lease IDs,
 /// and arbitrary membership changes.

@@ -3,10 +3,10 @@
 #![cfg(feature = "museum")]
 
 use quorate_core::bugs::{Bug, set_injected};
-use quorate_sim::check::source_hints::source_paths;
+use quorate_sim::case::options::Suite;
 use quorate_sim::embedded::{Cluster, Options};
-use quorate_sim::options::Suite;
-use quorate_sim::run::run_at_most;
+use quorate_sim::engine::check::source_hints::source_paths;
+use quorate_sim::engine::run::run_at_most;
 
 #[test]
 fn backup_bugs_are_caught() {

@@ -1,10 +1,10 @@
 //! Tests that recording a simulated run's events does not change the run, and that the recording is
 //! internally consistent.
 
-use quorate_sim::options::Options;
-use quorate_sim::record::path::PathSubject;
-use quorate_sim::record::{DeliveryStatus, EventKind, EventLocation, Record, record};
-use quorate_sim::run::{run_options, run_seed};
+use quorate_sim::case::options::Options;
+use quorate_sim::engine::run::{run_options, run_seed};
+use quorate_sim::runtime::record::path::PathSubject;
+use quorate_sim::runtime::record::{DeliveryStatus, EventKind, EventLocation, Record, record};
 
 fn recorded(seed: u64) -> Record {
     let (report, record) = record(|| run_options(seed, Options::sample_standard(seed), false));
@@ -53,7 +53,7 @@ fn messages_are_matched_to_their_arrivals() {
 #[test]
 fn path_of_a_put_includes_quorum_writes_before_the_response() {
     let record = recorded(3);
-    let put = |it: &(usize, &quorate_sim::record::Operation)| {
+    let put = |it: &(usize, &quorate_sim::runtime::record::Operation)| {
         it.1.text.starts_with("put") && it.1.answer.is_some()
     };
     let (index, operation) = (record.operations.iter().enumerate().find(put)).unwrap();

@@ -4,8 +4,8 @@
 
 use std::path::Path;
 
-use quorate_sim::plan::{ALTERED, KINDS};
-use quorate_sim::run::{catch_panics, run_scenario};
+use quorate_sim::case::plan::{ALTERED, KINDS};
+use quorate_sim::engine::run::{catch_panics, run_scenario};
 use quorate_sim::scenario::{self, Scenario};
 
 fn all() -> Vec<Scenario> {
@@ -50,7 +50,7 @@ fn every_scenario_passes_one_seed() {
     catch_panics();
     let all = all();
     let check = |index| assert_one_seed_passes(&all[index as usize]);
-    quorate_sim::parallel::parallel_map(2, all.len() as u64, check);
+    quorate_sim::search::parallel::parallel_map(2, all.len() as u64, check);
 }
 
 #[test]

@@ -4,10 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use quorate_sim::check::{Facts, PROPERTIES};
-use quorate_sim::parallel::parallel_map;
-use quorate_sim::plan::is_recovery_test;
-use quorate_sim::run::{SeedReport, catch_panics, run_seed};
+use quorate_sim::case::plan::is_recovery_test;
+use quorate_sim::engine::check::{Facts, PROPERTIES};
+use quorate_sim::engine::run::{SeedReport, catch_panics, run_seed};
+use quorate_sim::search::parallel::parallel_map;
 
 /// Number of seeds to run. It is small because tests use a debug build; use `quorate-sim run` for
 /// more.

@@ -6,15 +6,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_core::bugs::{Bug, set_injected, with_trigger_limit};
-use quorate_sim::budget::{self, Budget, events_in};
-use quorate_sim::bugs::{BugTarget, Grouping, SEARCH_SEED_STRIDE, site};
-use quorate_sim::cause::{Attribution, Cause, Origin};
-use quorate_sim::internal::write_scenario;
-use quorate_sim::options::{Case, Options};
-use quorate_sim::run::{catch_panics, run_scenario};
+use quorate_sim::case::options::{Case, Options};
+use quorate_sim::engine::run::{catch_panics, run_scenario};
+use quorate_sim::engine::world::StepKind;
+use quorate_sim::runtime::budget::{self, Budget, events_in};
 use quorate_sim::scenario::Scenario;
-use quorate_sim::shrink::{Failing, Shrinker, normalize, run_case};
-use quorate_sim::world::StepKind;
+use quorate_sim::scenario::write::write as write_scenario;
+use quorate_sim::search::bugs::{BugTarget, Grouping, SEARCH_SEED_STRIDE, site};
+use quorate_sim::search::cause::{Attribution, Cause, Origin};
+use quorate_sim::search::shrink::{Failing, Shrinker, normalize, run_case};
 
 #[test]
 fn injected_bug_shrinks_to_a_scenario_that_fails_only_with_the_bug() {

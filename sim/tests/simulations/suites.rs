@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use quorate_sim::options::Suite;
+use quorate_sim::case::options::Suite;
 
 /// Runs the simulator, and returns its stdout and stderr.
 fn simulate(arguments: &str) -> String {

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use quorate_sim::internal::run::{Failure, PANICKED};
+use quorate_sim::engine::run::{Failure, PANICKED};
 
 use crate::{scenario, simulator};
 
@@ -174,7 +174,7 @@ fn a_binary_outside_its_checkout_names_itself_and_its_commit() {
         last.starts_with(&format!("{} repro 0", binary.display())),
         "{text}"
     );
-    let is_unknown = quorate_sim::version::current().ends_with("unknown");
+    let is_unknown = quorate_sim::runtime::version::current().ends_with("unknown");
     assert_eq!(last.ends_with("unknown"), is_unknown, "{text}");
 }
 

@@ -1,7 +1,7 @@
 //! A seeded scheduler that explores thread interleavings, for `cargo sim-threads`.
 //!
 //! Simulated threads are coroutines on one OS thread. They yield at every lock and atomic of
-//! `quorate_core::sync` and of [`sync`], and a randomized strategy chooses the next thread. Memory
+//! `quorate_core::primitives::sync` and of [`sync`], and a randomized strategy chooses the next thread. Memory
 //! is sequentially consistent, so bugs that need a weak memory ordering are not found.
 #![cfg(feature = "interleave")]
 #![deny(unsafe_code)]

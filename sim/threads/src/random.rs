@@ -1,6 +1,6 @@
 //! Derivation of independent random generators from one seed.
 
-use quorate_core::internal::mix;
+use quorate_core::primitives::splitmix::mix;
 use quorate_core::testing::Random;
 
 /// Returns an independent generator, so that disabling one component does not change the others.

@@ -10,8 +10,8 @@ use std::panic::Location;
 use std::sync::Once;
 use std::time::Duration;
 
-use quorate_core::internal::mix;
-use quorate_core::sync::{Hooks, Yield};
+use quorate_core::primitives::splitmix::mix;
+use quorate_core::primitives::sync::{Hooks, Yield};
 use quorate_core::testing::Random;
 
 use crate::strategy::Strategy;

@@ -7,8 +7,8 @@ use std::sync::{LockResult, RwLockWriteGuard};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-pub use quorate_core::sync::race;
-use quorate_core::sync::{self, RwLock};
+pub use quorate_core::primitives::sync::race;
+use quorate_core::primitives::sync::{self, RwLock};
 
 use crate::scheduler::{now, wait_until, wait_with_timeout};
 

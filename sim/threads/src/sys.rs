@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::ptr;
 
 use corosensei::Yielder;
-use quorate_core::sync::Yield;
+use quorate_core::primitives::sync::Yield;
 
 thread_local! {
     /// The yielder of the running coroutine, or null between two coroutines.

@@ -173,7 +173,7 @@ fn calls_are_matched_to_entry_points() {
         ),
         ("replica::open(a)", "fn open(a: A) {}", "replica::open"),
         (
-            "use quorate_core::replica::open; open(|a, b| a)",
+            "use quorate_core::machine::replica::open; open(|a, b| a)",
             "",
             "replica::open",
         ),

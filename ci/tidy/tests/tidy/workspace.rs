@@ -319,7 +319,7 @@ fn the_product_takes_etcds_error_texts_from_proto() {
         let code = source.split("\nmod tests {").next().unwrap();
         let retyped = texts.iter().find(|it| code.contains(&format!("\"{it}")));
         if let Some(text) = retyped.filter(|_| !name.contains("tests")) {
-            panic!("{name} retypes {text:?}: use `quorate_proto::internal::errors`");
+            panic!("{name} retypes {text:?}: use `quorate_proto::errors`");
         }
     }
 }

@@ -5,8 +5,7 @@ use std::ffi::OsString;
 use clap::Subcommand;
 use quorate_net::client::{Client, ClientError};
 use quorate_proto::authpb::UserAddOptions;
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::internal::errors;
+use quorate_proto::{errors, etcdserverpb as pb};
 
 use super::HiddenArgs;
 use crate::failure::Failure;

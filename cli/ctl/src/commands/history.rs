@@ -2,7 +2,8 @@
 //! cluster records no users and times; `quorateutl history` reads those from a backup.
 
 use clap::Args;
-use quorate_etcd_cli::internal::{Change, ChangeList, KeyFilter, Origin};
+use quorate_etcd_cli::changes::{Change, ChangeList, Origin};
+use quorate_etcd_cli::keys::KeyFilter;
 use quorate_net::client::Client;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;

@@ -7,8 +7,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use quorate_etcd_cli::go::number::parse_int;
 use quorate_net::client::ClientError;
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::internal::errors;
+use quorate_proto::{errors, etcdserverpb as pb};
 
 use super::HiddenArgs;
 use crate::failure::{Exit, Failure, describe_error, log_line};

@@ -23,7 +23,7 @@ impl ShutdownSignal {
     pub(super) fn new() -> Result<Self, Failure> {
         let interrupt = signal(SignalKind::interrupt())?;
         let terminate = signal(SignalKind::terminate())?;
-        quorate_daemon::internal::use_graceful_shutdown();
+        quorate_daemon::signals::use_graceful_shutdown();
         Ok(Self([interrupt, terminate]))
     }
 

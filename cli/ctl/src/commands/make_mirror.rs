@@ -12,10 +12,9 @@ use bytes::Bytes;
 use clap::Args;
 use quorate_etcd_cli::go::number::parse_bool;
 use quorate_net::client::Client;
-use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::internal::errors;
 use quorate_proto::mvccpb::event::EventType;
+use quorate_proto::{errors, etcdserverpb as pb};
 use tokio::time::Instant;
 
 use crate::failure::Failure;

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 
 use clap::Args;
-use quorate_etcd_cli::internal::KeyFilter;
+use quorate_etcd_cli::keys::KeyFilter;
 use quorate_proto::etcdserverpb as pb;
 
 use crate::failure::Failure;

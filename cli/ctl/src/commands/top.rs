@@ -3,7 +3,7 @@
 
 use futures_util::future::join_all;
 use quorate_etcd_cli::table::{draw, size};
-use quorate_net::internal::{ClientUsage, Holder};
+use quorate_net::member_report::{ClientUsage, Holder};
 use serde::Serialize;
 
 use crate::failure::{Failure, describe_cause, print_stderr};

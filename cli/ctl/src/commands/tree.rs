@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
 
 use clap::Args;
-use quorate_etcd_cli::internal::escape_for_terminal;
+use quorate_etcd_cli::keys::escape_for_terminal;
 use quorate_net::client::{Client, ClientError};
 
 use crate::console::directory::{ListRequest, counts, list};

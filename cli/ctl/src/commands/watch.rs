@@ -13,9 +13,8 @@ use clap::{Args, Command, FromArgMatches};
 use quorate_etcd_cli::cobra::{self, error_messages};
 use quorate_etcd_cli::go::quote::quote;
 use quorate_net::client::{ClientError, Watches};
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::internal::errors;
 use quorate_proto::mvccpb::Event;
+use quorate_proto::{errors, etcdserverpb as pb};
 use tokio::sync::mpsc;
 
 use crate::NAME;

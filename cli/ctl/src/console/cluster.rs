@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use hyper::StatusCode;
 use quorate_net::client::{Client, ClientError, is_rejoining};
-use quorate_net::internal::ClientUsage;
+use quorate_net::member_report::ClientUsage;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use serde::{Deserialize, Serialize};

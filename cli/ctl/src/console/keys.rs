@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 use quorate_net::client::{Client, ClientError};
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::internal::errors;
 use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::mvccpb::{Event, KeyValue};
+use quorate_proto::{errors, etcdserverpb as pb};
 use serde::{Deserialize, Serialize};
 
 use super::octets::Octets;

@@ -1,6 +1,6 @@
 //! Extracts per-client resource usage from a member's report or metrics.
 
-use quorate_net::internal::{ClientUsage, MemberReport};
+use quorate_net::member_report::{ClientUsage, MemberReport};
 
 use super::metrics::{Labels, Metrics};
 

@@ -6,8 +6,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use quorate_net::client::{Client, ClientError, Endpoint};
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::internal::errors;
+use quorate_proto::{errors, etcdserverpb as pb};
 
 use super::diagnosis::StatusError;
 use super::finding::{Finding, Unchecked, finding, unchecked};

@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 use quorate_client::raw::with_deadline;
 use quorate_net::client::Client;
-use quorate_net::internal::{ClientUsage, MemberReport};
+use quorate_net::member_report::{ClientUsage, MemberReport};
 use serde::Serialize;
 use tokio::time::Instant;
 

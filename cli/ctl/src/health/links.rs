@@ -1,6 +1,6 @@
 //! Diagnoses the links between members from the results of their probes.
 
-use quorate_net::internal::ProbeSummary;
+use quorate_net::peer::probe_history::ProbeSummary;
 
 use super::diagnosis::MemberState;
 use super::finding::{Finding, Unchecked, finding, unchecked};
@@ -126,7 +126,7 @@ pub(super) fn is_connected(id: u64, observers: &[&MemberState]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use quorate_net::internal::MemberReport;
+    use quorate_net::member_report::MemberReport;
 
     use super::*;
     use crate::health::peers::tests::{check_each, probes};

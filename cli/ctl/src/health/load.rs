@@ -2,7 +2,7 @@
 //! load shedding.
 
 use quorate_etcd_cli::table::size;
-use quorate_net::internal::ClientUsage;
+use quorate_net::member_report::ClientUsage;
 
 use super::clients::usage_name;
 use super::diagnosis::{Finding, MemberState, finding};

@@ -24,8 +24,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
 use quorate_net::client::{Client, ClientError, Endpoint, is_rejoining};
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::internal::errors;
+use quorate_proto::{errors, etcdserverpb as pb};
 use tokio::time::Instant;
 
 pub(crate) use self::backup::is_backup_failing;

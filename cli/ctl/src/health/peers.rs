@@ -1,6 +1,6 @@
 //! Compares a member with its peers: their clocks and their settings.
 
-use quorate_net::internal::MemberReport;
+use quorate_net::member_report::MemberReport;
 
 use super::diagnosis::MemberState;
 use super::finding::{Finding, finding, outvoted_by};

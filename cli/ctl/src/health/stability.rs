@@ -55,7 +55,7 @@ fn sum(all: &[Peer<'_>], metric: &str) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use quorate_net::internal::MemberReport;
+    use quorate_net::member_report::MemberReport;
 
     use super::*;
     use crate::health::peers::tests::check_each;

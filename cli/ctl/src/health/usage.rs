@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use quorate_etcd_cli::table::size;
 use quorate_net::diagnostics::PrefixReport;
-use quorate_net::internal::{Holder, MemberReport, PrefixQuota};
+use quorate_net::member_report::{Holder, MemberReport, PrefixQuota};
 use serde::Serialize;
 
 use super::clients::{by_cpu_usage, client_name};

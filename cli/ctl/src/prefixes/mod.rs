@@ -11,7 +11,7 @@ use quorate_etcd_cli::table::{draw, size};
 use quorate_net::client::{Client, ClientError};
 use quorate_net::diagnostics::{PrefixLoadRequest, PrefixRow, PrefixSpaceRequest};
 pub(crate) use quorate_net::diagnostics::{PrefixReport, Space};
-use quorate_net::internal::{MemberReport, MemberReportRequest};
+use quorate_net::member_report::{MemberReport, MemberReportRequest};
 use serde::Serialize;
 use tonic::Code;
 

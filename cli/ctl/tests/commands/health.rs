@@ -5,7 +5,7 @@ use std::process::Command;
 use quorate_net::client::{Client, Config, User};
 use quorate_net::grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_net::grpc::etcdserverpb::watch_client::WatchClient;
-use quorate_net::internal::MemberReportRequest;
+use quorate_net::member_report::MemberReportRequest;
 use quorate_proto::etcdserverpb as pb;
 use quorate_testkit::retry::wait_for;
 use quorate_testkit::{

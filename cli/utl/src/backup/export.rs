@@ -8,11 +8,11 @@ use std::io::{self, BufWriter, IsTerminal as _, Write};
 
 use prost::Message;
 use quorate_backup::RestorePoint;
-use quorate_core::mvcc::View;
-use quorate_core::offline::Replay;
+use quorate_core::maintenance::offline::Replay;
+use quorate_core::store::mvcc::View;
 use quorate_etcd_cli::cobra::{Arguments, Flag};
-use quorate_etcd_cli::internal::KeyFilter;
-use quorate_net::internal::ExportHeader;
+use quorate_etcd_cli::keys::KeyFilter;
+use quorate_net::export::ExportHeader;
 use quorate_proto::etcdserverpb as pb;
 
 use super::rebuild::rebuild;

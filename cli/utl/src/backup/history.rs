@@ -4,8 +4,8 @@
 //! than a restore, and continues after a gap in the Raft log.
 
 use quorate_backup::{BackupTarget, Object, Plan, RestorePoint};
-use quorate_core::lease;
-use quorate_core::offline::Replay;
+use quorate_core::maintenance::offline::Replay;
+use quorate_core::store::lease;
 use quorate_etcd_cli::cobra::Arguments;
 
 use super::rebuild::{SegmentReader, load_snapshot};

@@ -2,10 +2,10 @@
 //! shares neither with an earlier one. Every host derives them from the backup, and so gets the same.
 
 use quorate_backup::Moment;
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::member::{cluster_id, member_id};
-use quorate_core::types::{ClusterId, Revision};
-use quorate_core::wal::Metadata;
+use quorate_core::files::checkpoint::MemberRecord;
+use quorate_core::files::wal::Metadata;
+use quorate_core::primitives::types::{ClusterId, Revision};
+use quorate_core::state::member::{cluster_id, member_id};
 
 /// More revisions than a cluster issues in 100 days at 1,000 writes per second.
 const REVISION_STEP: i64 = 10_000_000_000;

@@ -23,7 +23,7 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use quorate_backup::{BackupTarget, Inventory, Moment, Plan, RestorePoint, Summary};
-use quorate_core::offline::Replay;
+use quorate_core::maintenance::offline::Replay;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 use quorate_etcd_cli::units::parse_duration;
 use quorate_proto::etcdserverpb as pb;

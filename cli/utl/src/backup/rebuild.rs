@@ -12,7 +12,7 @@ use futures_util::{StreamExt as _, stream};
 use quorate_backup::{
     BackupTarget, BackupTargetError, Object, Plan, Restore, RestoredState, SnapshotVerifier,
 };
-use quorate_core::disk::Content;
+use quorate_core::primitives::disk::Content;
 use quorate_server::disk::Mapped;
 
 use crate::digest::DIGEST_BYTES;

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::time::Instant;
 
 use quorate_backup::{Inventory, Moment, RestorePoint, RestoredState, Summary};
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::offline::{Replay, RestorePlan};
-use quorate_core::types::Revision;
+use quorate_core::files::checkpoint::MemberRecord;
+use quorate_core::maintenance::offline::{Replay, RestorePlan};
+use quorate_core::primitives::types::Revision;
 use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_etcd_cli::go::duration;
 use quorate_server::disk::MmapDisk;

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use quorate_backup::{Inventory, Kind as ObjectKind, Moment, RestorePoint, Segment, Summary};
-use quorate_core::checkpoint::{DATABASE, MemberRecord};
-use quorate_core::member::{cluster_id, member_id};
-use quorate_core::offline::{self, Replay, RestorePlan};
-use quorate_core::types::Revision;
-use quorate_core::wal::{self, Metadata};
+use quorate_core::files::checkpoint::{DATABASE, MemberRecord};
+use quorate_core::files::wal::{self, Metadata};
+use quorate_core::maintenance::offline::{self, Replay, RestorePlan};
+use quorate_core::primitives::types::Revision;
+use quorate_core::state::member::{cluster_id, member_id};
 use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_etcd_cli::go::duration;
 use quorate_etcd_cli::table::size;

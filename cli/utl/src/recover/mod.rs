@@ -17,13 +17,15 @@ use std::io::{BufRead as _, Write as _};
 use std::path::Path;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::lease;
-use quorate_core::member::{cluster_id, member_id};
-use quorate_core::offline::{OfflineError, ProbeResult, RestorePlan, Survivor, check_recovery};
-use quorate_core::rejoin::{JOURNAL, OLD_SUFFIX};
-use quorate_core::types::Revision;
-use quorate_core::wal::Metadata;
+use quorate_core::files::checkpoint::MemberRecord;
+use quorate_core::files::wal::Metadata;
+use quorate_core::maintenance::offline::{
+    OfflineError, ProbeResult, RestorePlan, Survivor, check_recovery,
+};
+use quorate_core::maintenance::repair::rejoin::{JOURNAL, OLD_SUFFIX};
+use quorate_core::primitives::types::Revision;
+use quorate_core::state::member::{cluster_id, member_id};
+use quorate_core::store::lease;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 
 use self::old_data::OldData;

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use quorate_core::checkpoint::{DATABASE, DIRECTORY, snap};
+use quorate_core::files::checkpoint::{DATABASE, DIRECTORY, snap};
 
 use crate::failure::Failure;
 use crate::files::segments;

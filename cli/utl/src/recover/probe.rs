@@ -5,10 +5,10 @@ use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::offline::{AddressKind, PeerStatus, PortState, ProbeResult};
-use quorate_core::types::{ClusterId, Index, MemberId, Revision, Term};
-use quorate_core::wal::Metadata;
+use quorate_core::files::checkpoint::MemberRecord;
+use quorate_core::files::wal::Metadata;
+use quorate_core::maintenance::offline::{AddressKind, PeerStatus, PortState, ProbeResult};
+use quorate_core::primitives::types::{ClusterId, Index, MemberId, Revision, Term};
 use quorate_etcd_cli::cobra::Arguments;
 use quorate_etcd_cli::go::os_error;
 use quorate_net::client::{Client, Config, Endpoint, Security};

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::offline::{DiskSummary, Evidence, ProbeResult, Refusal, Survivor};
-use quorate_core::types::{Index, MemberId, Revision, Term};
-use quorate_core::wal::Metadata;
+use quorate_core::files::checkpoint::MemberRecord;
+use quorate_core::files::wal::Metadata;
+use quorate_core::maintenance::offline::{DiskSummary, Evidence, ProbeResult, Refusal, Survivor};
+use quorate_core::primitives::types::{Index, MemberId, Revision, Term};
 use quorate_etcd_cli::go::duration;
 use quorate_etcd_cli::table::draw;
 

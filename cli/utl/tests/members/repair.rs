@@ -1,8 +1,8 @@
 //! Tests `salvage`, and how `recover` and restores interact with automatic repair.
 
-use quorate_core::checkpoint::DATABASE;
-use quorate_core::rejoin::Journal;
-use quorate_core::repair::Cause;
+use quorate_core::files::checkpoint::DATABASE;
+use quorate_core::maintenance::repair::rejoin::Journal;
+use quorate_core::primitives::repair::Cause;
 use quorate_server::disk::MmapDisk;
 use quorate_testkit::{Cluster, Member, assert_contains};
 

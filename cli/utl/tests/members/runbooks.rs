@@ -77,7 +77,7 @@ async fn restores_lost_disks_and_a_lost_quorum_follow_each_other() {
         2,
         &[&bump_to_now(), "--initial-cluster-token=restored"],
     );
-    members[2].assert_start_fails(quorate_core::repair::PARTIAL_RESTORE);
+    members[2].assert_start_fails(quorate_core::primitives::repair::PARTIAL_RESTORE);
 
     // The service starts the member with its usual flags before the operator arrives.
     lose_disk(&mut members[2]);

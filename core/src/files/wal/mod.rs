@@ -49,9 +49,9 @@ pub(crate) mod log;
 mod read;
 mod record;
 mod recover;
-pub(crate) mod salvage;
+pub mod salvage;
 mod scan;
-pub(crate) mod segment;
+pub mod segment;
 mod skip;
 #[cfg(test)]
 mod tests;

@@ -69,7 +69,6 @@ impl ProposalBatcher {
     ///
     /// A single-member cluster has no rounds to save, and the WAL's group commit already batches its
     /// disk writes. Such a cluster counts as idle.
-    #[doc(hidden, alias = "unstable")]
     pub fn in_flight(node: &Node) -> usize {
         let cx = &node.cx;
         match cx.state.membership.members().count() {
@@ -79,7 +78,6 @@ impl ProposalBatcher {
     }
 
     /// Returns whether `input` is a request that can be held.
-    #[doc(hidden, alias = "unstable")]
     pub fn may_hold(input: &Input) -> bool {
         use Request::{LeaseRenew, Propose, ReadIndex};
         matches!(
@@ -93,7 +91,6 @@ impl ProposalBatcher {
 
     /// Returns how many more requests would complete the held batch, or 0 if there is none. A driver
     /// can leave fewer than that in its queue until [`Self::deadline`], which saves it wakeups.
-    #[doc(hidden, alias = "unstable")]
     pub fn missing(&self) -> usize {
         match self.held.len() {
             0 => 0,

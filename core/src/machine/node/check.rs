@@ -57,7 +57,6 @@ impl Node {
 
     /// Checks the invariants that hold right after [`Self::flush`]. `in_flight` must have
     /// seen all of the node's inputs and outputs.
-    #[doc(hidden, alias = "unstable")]
     pub fn check_flushed(&self, in_flight: &InFlight) {
         let cx = &self.cx;
         if cx.lifecycle.is_stopped() {
@@ -118,7 +117,6 @@ impl Node {
 
     /// Recomputes the caches, counters and indexes from every entry and row. Call this right after
     /// [`Self::flush`].
-    #[doc(hidden, alias = "unstable")]
     pub fn check_derived(&self) {
         let (cx, state) = (&self.cx, &self.cx.state);
         if cx.lifecycle.is_stopped() {
@@ -168,7 +166,6 @@ impl Node {
 
     /// Lists the resources that an idle node must eventually release, and whether each is held.
     /// `reader_pins` is the number of pins that readers keep even when they are idle.
-    #[doc(hidden, alias = "unstable")]
     pub fn resources(&self, reader_pins: usize) -> Vec<(&'static str, bool)> {
         let (cx, store) = (&self.cx, &self.cx.state.store);
         vec![

@@ -1,7 +1,7 @@
 //! Tracks leader changes and handles leadership transfers. This module also lets a restarted member
 //! campaign without waiting for its first election timeout.
 
-use quorate_proto::internal::errors;
+use quorate_proto::errors;
 
 use super::context::Context;
 use super::nanos;

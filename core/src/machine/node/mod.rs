@@ -48,7 +48,7 @@ pub(crate) mod reads;
 mod recover;
 mod repair;
 mod snapshots;
-pub(crate) mod space;
+pub mod space;
 mod status;
 mod storage_version;
 mod upkeep;
@@ -63,6 +63,7 @@ pub use batching::ProposalBatcher;
 pub use force_new_cluster::ForcedNewCluster;
 pub use measure::{Counts, LEASE_TTL_BOUNDS};
 pub use phases::Phase;
+pub use phases::PhaseStart;
 pub use recover::Recovered;
 pub use status::Status;
 

@@ -101,7 +101,6 @@ impl Node {
     }
 
     /// Returns [`Status::size_bytes`], without the cost of the other fields.
-    #[doc(hidden, alias = "unstable")]
     pub fn size_bytes(&self) -> u64 {
         self.cx.state.size_bytes()
     }
@@ -136,7 +135,6 @@ impl Node {
     }
 
     /// Whether Raft has a snapshot to send, and cannot use the current checkpoint for it.
-    #[doc(hidden, alias = "unstable")]
     pub fn is_checkpoint_wanted(&self) -> bool {
         self.cx.consensus.wants_checkpoint()
     }

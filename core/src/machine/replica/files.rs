@@ -11,7 +11,6 @@ use crate::protocol::interface::Write;
 impl<D: Disk> Replica<D> {
     /// Allocates the space that [`Self::append`] needs for `work`. Returns `false` if the disk is
     /// full. The caller must then try again later, with the same work first.
-    #[doc(hidden, alias = "unstable")]
     pub fn reserve(&mut self, work: &[Work]) -> Result<bool, WalError> {
         if std::mem::take(&mut self.has_etcd_segment) {
             self.wal.close_oversized_segment()?;
@@ -76,26 +75,22 @@ impl<D: Disk> Replica<D> {
     }
 
     /// Returns the size of the active segment's unused end.
-    #[doc(hidden, alias = "unstable")]
     pub fn tail_bytes(&self) -> u64 {
         self.wal.tail_bytes()
     }
 
     /// Deletes the preallocated segment, because the next checkpoint needs its space.
-    #[doc(hidden, alias = "unstable")]
     pub fn drop_spare(&mut self) -> Result<(), DiskError> {
         self.wal.drop_spare()
     }
 
     /// Returns whether recent syncs were so large that zero-filling the next segment does not pay.
-    #[doc(hidden, alias = "unstable")]
     pub fn has_large_syncs(&self) -> bool {
         self.wal.has_large_syncs()
     }
 
     /// Looks for files that the next start needs, and that have been deleted. Call this between
     /// batches. [`Self::take_damage`] returns each such file once.
-    #[doc(hidden, alias = "unstable")]
     pub fn find_missing_files(&mut self) -> Result<(), WalError> {
         let mut found = self.wal.find_missing_segments()?;
         let is_database = |name: &String| DATABASE.rsplit('/').next() == Some(name);
@@ -118,7 +113,6 @@ impl SegmentRequest {
     }
 
     /// Like [`Self::make`], but uses [`Disk::allocate`].
-    #[doc(hidden, alias = "unstable")]
     pub fn make_unfilled<D: Disk>(&self, disk: &mut D) -> Result<D::File, DiskError> {
         self.make_with(disk, D::allocate)
     }

@@ -32,11 +32,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_proto::raftpb::Entry;
 
+pub use checkpoints::run_repairing_checkpoint;
 pub use checkpoints::{
     load_received_snapshot, run_checkpoint, snapshot_to_send, verify_checkpoint,
 };
 pub use dry_run::{DryRun, DryRunFile, ReadDisk};
 pub use offload::{CacheBudget, Offloader};
+pub use open::open_with;
 pub use open::{
     EmptyDisk, ExistingData, OpenError, Opened, PreloadedCheckpoint, open, preload_checkpoint,
     prepare,
@@ -392,7 +394,6 @@ impl<D: Disk> Replica<D> {
 
     /// Checks a replica that has completed all of the work that `node` has emitted. Panics with the
     /// name of a violated invariant.
-    #[doc(hidden, alias = "unstable")]
     pub fn check_idle(&self, node: &Node, is_preallocating: bool) {
         assert!(
             self.batch.last_write.is_none(),

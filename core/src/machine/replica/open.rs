@@ -191,7 +191,6 @@ pub fn open_with<D: Disk + Clone>(
 
 impl<D: Disk + Clone> EmptyDisk<D> {
     /// Creates the empty `db` file first, so that no crash leaves a WAL without that file.
-    #[doc(hidden, alias = "unstable")]
     pub fn with_placeholder(mut self) -> Result<Self, DiskError> {
         checkpoint::create_placeholder(&mut self.disk)?;
         Ok(self)

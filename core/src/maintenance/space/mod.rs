@@ -1,7 +1,7 @@
 //! Measures a member's disk space for the node, and carries out the node's decisions about files
 //! outside the WAL. `node/space/plan` describes the plan.
 
-pub(crate) mod migration;
+pub mod migration;
 
 use crate::files::checkpoint::{self, DATABASE, DIRECTORY};
 use crate::files::wal;

@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-use quorate_proto::internal::errors;
+use quorate_proto::errors;
 
 use crate::primitives::repair::FileDamage;
 

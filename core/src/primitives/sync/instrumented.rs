@@ -45,17 +45,16 @@ pub fn is_injected(name: &str) -> bool {
 
 /// Injects a known race, to test that the scheduler finds it. As in `failpoint!`, the action either
 /// shadows a variable or is a statement.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! race {
     ($race:ident => let $name:ident = $value:expr) => {
-        let $name = match $crate::sync::is_injected(stringify!($race)) {
+        let $name = match $crate::primitives::sync::is_injected(stringify!($race)) {
             true => $value,
             false => $name,
         };
     };
     ($race:ident => $action:expr) => {
-        if $crate::sync::is_injected(stringify!($race)) {
+        if $crate::primitives::sync::is_injected(stringify!($race)) {
             $action;
         }
     };

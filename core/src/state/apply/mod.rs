@@ -16,7 +16,7 @@ pub(crate) mod reconcile;
 mod restore;
 mod storage_version;
 pub(crate) mod v2;
-pub(crate) mod v2_data;
+pub mod v2_data;
 
 use std::collections::BTreeSet;
 use std::task::{Poll, ready};

@@ -12,8 +12,7 @@ use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig};
 use bytes::Bytes;
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::authpb::{Permission, Role, User, UserAddOptions};
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::internal::errors;
+use quorate_proto::{errors, etcdserverpb as pb};
 
 use super::rules::has_role;
 use super::{Auth, ROOT, Rules, TokenChange, ranges};

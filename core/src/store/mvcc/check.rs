@@ -60,7 +60,6 @@ impl Store {
 
 impl View {
     /// Returns a checksum of all rows, which moving or repairing a value must not change.
-    #[doc(hidden, alias = "unstable")]
     pub fn rows_checksum(&self) -> u32 {
         let (state, mut hasher) = (self.shared.read(), Hasher::new());
         state

@@ -36,7 +36,7 @@ mod history;
 mod index;
 mod listing;
 mod offload;
-pub(crate) mod prefixes;
+pub mod prefixes;
 mod range;
 mod record;
 mod repair;
@@ -49,9 +49,9 @@ mod stored_record;
 mod streaming;
 #[cfg(test)]
 mod tests;
-pub(crate) mod transaction;
+pub mod transaction;
 mod usage;
-pub(crate) mod version_scan;
+pub mod version_scan;
 mod versions;
 mod view;
 

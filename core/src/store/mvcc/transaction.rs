@@ -40,7 +40,6 @@ impl View {
     }
 
     /// Like [`Self::read_txn`], but defers reading and encoding the values.
-    #[doc(hidden, alias = "unstable")]
     pub fn list_txn(&self, request: &pb::TxnRequest) -> Result<ListedTxn, RequestError> {
         loop {
             let pin = self.pin_current();

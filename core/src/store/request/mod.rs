@@ -5,11 +5,11 @@
 //! stages assume that a request has passed these checks. Checks that depend on the store's state
 //! run when the request is applied.
 
-pub(crate) mod footprint;
+pub mod footprint;
 mod overlap;
 #[cfg(test)]
 mod tests;
-pub(crate) mod value_reads;
+pub mod value_reads;
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};

@@ -69,13 +69,11 @@ impl Hub {
     }
 
     /// Returns the number of revisions that the hub has pinned.
-    #[doc(hidden, alias = "unstable")]
     pub fn pin_count(&self) -> usize {
         usize::from(self.pin.is_some())
     }
 
     /// Recomputes the key index, the size of the event cache and the lists of waiting watchers.
-    #[doc(hidden, alias = "unstable")]
     pub fn check_derived(&self) {
         let live = self.watchers.iter().filter(|it| it.1.is_live());
         self.index

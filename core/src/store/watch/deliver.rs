@@ -91,7 +91,6 @@ impl Hub {
 
     /// Like [`Hub::next`], but leaves a large revision to the caller, and also returns `None`
     /// if `budget` does not admit the response. [`Hub::ready`] does not report that response again.
-    #[doc(hidden, alias = "unstable")]
     pub fn next_within(
         &mut self,
         id: StreamId,

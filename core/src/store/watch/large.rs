@@ -53,7 +53,6 @@ impl LargeRevision {
 impl Hub {
     /// Moves a watch past `large`, whose responses the caller sends next. If reading them has
     /// failed with `error`, the stream's next response cancels the watch instead.
-    #[doc(hidden, alias = "unstable")]
     pub fn finish_large(&mut self, large: &LargeRevision, error: Option<RequestError>) {
         let (id, key, horizon) = (large.stream, large.watcher, self.horizon());
         // The client may have canceled the watch in the meantime.

@@ -31,10 +31,10 @@
 mod backlog;
 mod batch;
 mod check;
-pub(crate) mod deliver;
+pub mod deliver;
 mod dispatch;
 mod events;
-pub(crate) mod large;
+pub mod large;
 #[cfg(test)]
 mod model;
 mod ranges;
@@ -50,9 +50,8 @@ mod watcher;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
-use quorate_proto::internal::errors;
+use quorate_proto::{errors, etcdserverpb as pb};
 
 use crate::bugs::failpoint;
 use crate::primitives::error::RequestError;

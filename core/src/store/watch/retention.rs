@@ -24,7 +24,6 @@ impl Hub {
     /// Reports whether the client of a stream is waiting for the server, which may lack the memory
     /// for a response or be encoding it. Such a stream is not stalled. Call this with `false`
     /// whenever the client is sent data.
-    #[doc(hidden, alias = "unstable")]
     pub fn set_client_waiting(&mut self, id: StreamId, is_waiting: bool) {
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.is_client_waiting = is_waiting;
@@ -34,7 +33,6 @@ impl Hub {
 
     /// If a compaction waits for unsent events, lets it remove the history up to the revision that
     /// `needed` returns. The driver calls this so that slow clients never cause a shortage.
-    #[doc(hidden, alias = "unstable")]
     pub fn release_history(&mut self, view: &View, needed: impl FnOnce() -> i64) {
         let compacted = view.compact_revision().0.min(self.revision);
         if self.pinned() < compacted {

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Instant;
 
-use quorate_sim::history::{CheckStats, History, HistoryError, Operation, Step, write_line};
+use quorate_sim::oracle::history::{
+    CheckStats, History, HistoryError, Operation, Step, write_line,
+};
 use quorate_sim_clients::black_box;
 use quorate_sim_clients::history::{Outcome, Request};
 use quorate_sim_clients::kv_clients::send;
@@ -180,7 +182,7 @@ fn check_write_history(history: &[Operation], writes: &WriteHistory) -> Result<(
 
 #[cfg(test)]
 mod tests {
-    use quorate_sim::history::StepResult;
+    use quorate_sim::oracle::history::StepResult;
 
     use super::*;
 

@@ -346,7 +346,7 @@ impl Messages {
 /// Returns the response of an overloaded member, or `None` for a status or health request. The proxy
 /// has to produce it, because a member rejects only the client that overloads it.
 fn reject(request: &Request<Body>) -> Option<Response<Body>> {
-    let error = quorate_core::RequestError::RequestTooManyRequests;
+    let error = quorate_core::primitives::error::RequestError::RequestTooManyRequests;
     let (code, message) = (error.code() as i32, error.message());
     let path = request.uri().path();
     if path.to_ascii_lowercase().ends_with("maintenance/status") {

@@ -9,12 +9,10 @@ use bytes::{Bytes, BytesMut};
 use prost::Message;
 use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage};
 use quorate_net::grpc::messages::{FRAME_HEADER_BYTES, descriptors, frame_header};
-use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
-use quorate_proto::internal::errors;
-use quorate_proto::{v3electionpb, v3lockpb};
-use quorate_sim::record::summary;
+use quorate_proto::{errors, etcdserverpb as pb, v3electionpb, v3lockpb};
+use quorate_sim::runtime::record::summary;
 use serde_json::Value;
 
 use crate::trace::exchange::{Received, Sent};

@@ -3,13 +3,15 @@
 use std::io;
 use std::path::Path;
 
-use quorate_core::MemberId;
-use quorate_sim::cause::Headline;
-use quorate_sim::evidence::Evidence;
-use quorate_sim::page::{self, FaultRole, Findings, HtmlReport};
-use quorate_sim::record::summary::KeyRange;
-use quorate_sim::record::{Event, EventKind, EventLocation, Operation, Record, WatchDelivery};
-use quorate_sim::run::Failure;
+use quorate_core::primitives::types::MemberId;
+use quorate_sim::engine::run::Failure;
+use quorate_sim::report::evidence::Evidence;
+use quorate_sim::report::page::{self, FaultRole, Findings, HtmlReport};
+use quorate_sim::runtime::record::summary::KeyRange;
+use quorate_sim::runtime::record::{
+    Event, EventKind, EventLocation, Operation, Record, WatchDelivery,
+};
+use quorate_sim::search::cause::Headline;
 
 use super::seed::{Report, last_lines};
 use crate::state::MEMBERS;

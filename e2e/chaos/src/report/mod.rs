@@ -7,8 +7,8 @@ mod summary;
 
 use std::path::Path;
 
-pub(crate) use quorate_sim::internal::output::write_file;
 use quorate_sim::scenario::chaos;
+pub(crate) use quorate_sim_search::output::write_file;
 
 pub(crate) use self::seed::{Report, no_requests, not_ready};
 pub(crate) use self::summary::Summary;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use quorate_sim::internal::output::printable;
 use quorate_sim::scenario::chaos::{Fault, Trigger};
+use quorate_sim_search::output::printable;
 
 use crate::command::Exit;
 use crate::outcome::{Failure, Outcome};

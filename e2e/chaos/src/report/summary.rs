@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_sim::internal::FaultCoverage;
-use quorate_sim::internal::junit::{self, Status, TestCase};
+use quorate_sim::scenario::coverage::FaultCoverage;
+use quorate_sim_search::junit::{self, Status, TestCase};
 use serde_json::{Value, json};
 
 use super::seed::{Report, count};

@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::internal::errors;
-use quorate_sim::record::summary;
+use quorate_proto::{errors, etcdserverpb as pb};
+use quorate_sim::runtime::record::summary;
 
 use super::{Call, Reply, Request, Time, Trace, Watch, WatchEnd};
 

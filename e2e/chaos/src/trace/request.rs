@@ -6,7 +6,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Operation;
-use quorate_sim::record::summary;
+use quorate_sim::runtime::record::summary;
 
 /// A request of the client. Auth requests are [`Request::Other`], so no password is recorded.
 #[derive(Clone, Debug, PartialEq)]
@@ -153,7 +153,7 @@ impl Request {
 
 impl Keys<'_> {
     pub(crate) fn contains(self, key: &[u8]) -> bool {
-        quorate_sim::model::in_range(self.0, self.1, key)
+        quorate_sim::oracle::model::in_range(self.0, self.1, key)
     }
 
     /// Returns whether the two ranges have a key in common.

@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
-use quorate_sim::record::summary::truncate;
+use quorate_sim::runtime::record::summary::truncate;
 
 use super::finding::{Finding, Verdict};
 use crate::trace::{Call, Change, Keys, Request, Revision, Trace, directory};

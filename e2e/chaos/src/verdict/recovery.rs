@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_proto::internal::errors::{COMPACTED, INVALID_AUTH_TOKEN, LEASE_NOT_FOUND};
+use quorate_proto::errors::{COMPACTED, INVALID_AUTH_TOKEN, LEASE_NOT_FOUND};
 use quorate_sim::scenario::chaos::Kind;
 
 use super::finding::{Finding, Verdict};

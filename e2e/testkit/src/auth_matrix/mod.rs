@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_net::internal::BytesCodec;
+use quorate_client::transport::BytesCodec;
 use quorate_proto::etcdserverpb as pb;
 use tempfile::TempDir;
 use tokio_stream::StreamExt as _;

@@ -6,9 +6,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use futures_util::{Stream, StreamExt as _};
-use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
-use quorate_proto::internal::errors;
+use quorate_proto::{errors, etcdserverpb as pb};
 use tokio::sync::mpsc;
 
 use super::key_range::KeyRange;

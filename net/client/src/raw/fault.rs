@@ -2,7 +2,7 @@
 
 use std::error::Error as _;
 
-use quorate_proto::internal::errors;
+use quorate_proto::errors;
 use tonic::{Code, Status};
 
 use super::login::token_fault;

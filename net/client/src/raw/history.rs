@@ -5,8 +5,7 @@
 //! its ID and has already passed the old revision.
 
 use bytes::Bytes;
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::internal::errors;
+use quorate_proto::{errors, etcdserverpb as pb};
 use tonic::Status;
 
 /// The cluster that a watch follows, and the highest revision that it has reported.

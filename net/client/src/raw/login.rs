@@ -6,8 +6,7 @@
 
 use std::fmt;
 
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::internal::errors;
+use quorate_proto::{errors, etcdserverpb as pb};
 use tokio::time::Instant;
 use tonic::Request;
 use tonic::metadata::AsciiMetadataValue;

@@ -27,7 +27,7 @@ use quorate_proto::read::{ReadError, decode};
 use thiserror::Error;
 
 use super::limits::{BUFFER_STEP_BYTES, MESSAGE_BYTES_MAX};
-use quorate_core::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 const KIND_HEARTBEAT: u8 = 0;
 const KIND_DELTA: u8 = 1;

@@ -9,7 +9,8 @@ use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use hyper::body::Body;
 use prost::Message as _;
-use quorate_core::{LeaseId, RequestError};
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::LeaseId;
 use quorate_proto::{decode, etcdserverpb as pb, leasepb};
 use tokio::time::timeout;
 

@@ -33,8 +33,9 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{Either, Full};
 use hyper::body::Body;
-use quorate_core::repair::{PeerState, RejoinRequest, ValueCopy, ValueId};
-use quorate_core::{LeaseId, MemberId, RequestError, Revision};
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::repair::{PeerState, RejoinRequest, ValueCopy, ValueId};
+use quorate_core::primitives::types::{LeaseId, MemberId, Revision};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;
 
@@ -152,7 +153,6 @@ impl<N: LocalNode> Service<N> {
     }
 
     /// Reports this member's `--initial-cluster-token` along with the member list.
-    #[doc(hidden, alias = "unstable")]
     #[must_use]
     pub fn with_token(self, token: TokenDigest) -> Self {
         let token = Some(token);

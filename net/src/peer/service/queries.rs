@@ -6,9 +6,10 @@ use http::header::AUTHORIZATION;
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use hyper::body::Body;
-use quorate_core::repair::ValueCopy;
-use quorate_core::{MemberId, RequestError, Revision};
-use quorate_proto::internal::errors;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::repair::ValueCopy;
+use quorate_core::primitives::types::{MemberId, Revision};
+use quorate_proto::errors;
 use tracing::warn;
 
 use super::responses::{error_response, full_response, json_response, require_method};

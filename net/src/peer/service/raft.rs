@@ -5,7 +5,7 @@ use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, Response, StatusCode};
 use http_body_util::Either;
 use hyper::body::Body;
-use quorate_core::MemberId;
+use quorate_core::primitives::types::MemberId;
 use quorate_proto::decode;
 use quorate_proto::raftpb::{Message, MessageType};
 use tracing::{error, info, warn};

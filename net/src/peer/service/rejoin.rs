@@ -1,4 +1,4 @@
-//! Serves the rejoin protocol (see [`quorate_core::rejoin`]), both for a running member and for a
+//! Serves the rejoin protocol (see [`quorate_core::maintenance::repair::rejoin`]), both for a running member and for a
 //! member that waits for a place in a cluster.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,8 +7,8 @@ use bytes::Bytes;
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::{Body, Incoming};
-use quorate_core::rejoin::Joiner;
-use quorate_core::repair::{PeerState, RejoinRequest};
+use quorate_core::maintenance::repair::rejoin::Joiner;
+use quorate_core::primitives::repair::{PeerState, RejoinRequest};
 use tokio::runtime::Handle;
 
 use super::accept::{Acceptor, serve_http};

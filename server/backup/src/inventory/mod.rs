@@ -165,7 +165,6 @@ impl Inventory {
 
     /// Returns whether `timeline` holds another Raft log than the newest timeline does, such as the
     /// log from before a restore.
-    #[doc(hidden, alias = "unstable")]
     pub fn is_superseded(&self, timeline: &Summary) -> bool {
         let newest = self.eligible().pop();
         newest.is_some_and(|newest| newest.lineage != timeline.original().lineage)

@@ -79,7 +79,6 @@ impl BackupTarget {
     ///
     /// # Errors
     /// Fails if the file cannot be read, or holds anything but keys and comments.
-    #[doc(hidden, alias = "unstable")]
     pub fn with_key_file(mut self, path: &str) -> Result<Self, String> {
         if path.contains("AGE-SECRET-KEY-") {
             return Err("is a key; store it in a file, and give that file's path".to_owned());
@@ -90,13 +89,11 @@ impl BackupTarget {
     }
 
     /// Returns the IDs of the keys, as they appear in object names. The first key encrypts.
-    #[doc(hidden, alias = "unstable")]
     pub fn key_ids(&self) -> Vec<&str> {
         self.encryption.key_ids()
     }
 
     /// Lets a leader continue and expire the backup from before encryption was turned on.
-    #[doc(hidden, alias = "unstable")]
     #[must_use]
     pub fn for_writer(mut self) -> Self {
         self.encryption.role = Role::Writer;
@@ -104,7 +101,6 @@ impl BackupTarget {
     }
 
     /// Uses unencrypted objects too, which cannot be authenticated.
-    #[doc(hidden, alias = "unstable")]
     #[must_use]
     pub fn allowing_unencrypted(mut self) -> Self {
         self.encryption.role = Role::UnencryptedReader;
@@ -112,7 +108,6 @@ impl BackupTarget {
     }
 
     /// Omits the backups of other clusters if their key is missing, instead of failing.
-    #[doc(hidden, alias = "unstable")]
     #[must_use]
     pub fn for_cluster(mut self, id: u64) -> Self {
         self.encryption.cluster = Some(id);
@@ -120,25 +115,21 @@ impl BackupTarget {
     }
 
     /// Describes the objects that were ignored since the last call, for lack of authentication.
-    #[doc(hidden, alias = "unstable")]
     pub fn take_warnings(&self) -> Vec<String> {
         self.encryption.take_warnings()
     }
 
     /// Returns the time of the newest unencrypted object that a listing of `cluster` has ignored.
-    #[doc(hidden, alias = "unstable")]
     pub fn newest_unencrypted(&self, cluster: u64) -> Option<Moment> {
         self.encryption.newest_unencrypted(cluster)
     }
 
     /// Returns the time of the newest encrypted object that a listing without a key has ignored.
-    #[doc(hidden, alias = "unstable")]
     pub fn newest_undecryptable(&self, cluster: u64) -> Option<Moment> {
         self.encryption.newest_undecryptable(cluster)
     }
 
     /// Returns each cluster of which a listing has ignored objects, with the time of the newest.
-    #[doc(hidden, alias = "unstable")]
     pub fn ignored_clusters(&self) -> Vec<(u64, Moment)> {
         self.encryption.ignored_clusters()
     }
@@ -278,7 +269,6 @@ impl BackupTarget {
     }
 
     /// Returns whether requests block the calling thread, as those to a directory do.
-    #[doc(hidden, alias = "unstable")]
     pub fn is_blocking(&self) -> bool {
         matches!(self.backend, Backend::Directory(_))
     }

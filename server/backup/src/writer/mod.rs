@@ -23,7 +23,7 @@ mod upkeep;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::node::Status;
+use quorate_core::machine::node::Status;
 use quorate_proto::raftpb::Entry;
 
 use self::monitor::Monitor;

@@ -3,7 +3,7 @@
 //! A busy leader overwrites its head about 55,000 times a day. In a versioned bucket, each write
 //! adds a version, and some S3 servers reject writes to a key that has 1,000 or 10,000 versions.
 
-use quorate_core::sizes::Size;
+use quorate_core::primitives::sizes::Size;
 
 /// The number of writes after which a head moves. It leaves a margin below the lowest known limit
 /// for retried requests and for the delete marker.

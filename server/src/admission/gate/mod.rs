@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use quorate_core::error::RequestError;
+use quorate_core::primitives::error::RequestError;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 use tracing::warn;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_backup::Observation;
 use quorate_backup::writer::{Action, Lane, Outcome, Writer};
-use quorate_core::types::Index;
+use quorate_core::primitives::types::Index;
 use quorate_net::rt::JoinSet;
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval};

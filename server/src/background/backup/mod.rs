@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_backup::writer::{Settings, Writer};
-use quorate_core::replica::{Copied, Work};
+use quorate_core::machine::replica::{Copied, Work};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tracing::warn;
 

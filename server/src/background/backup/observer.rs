@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_backup::{ClockReading, Moment, Observation};
-use quorate_core::internal::interface::Request;
+use quorate_core::protocol::interface::Request;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 

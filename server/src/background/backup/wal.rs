@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use quorate_core::replica::{Copied, Work};
-use quorate_core::types::Index;
+use quorate_core::machine::replica::{Copied, Work};
+use quorate_core::primitives::types::Index;
 use quorate_proto::raftpb::Entry;
 use tokio::sync::mpsc;
 use tracing::warn;

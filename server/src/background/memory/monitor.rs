@@ -8,7 +8,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_core::internal::interface::{Input, MemoryPressure};
+use quorate_core::protocol::interface::{Input, MemoryPressure};
 use tracing::info;
 
 use super::limits::Limits;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_core::internal::interface::MemoryPressure;
+use quorate_core::protocol::interface::MemoryPressure;
 
 /// The minimum gap to keep between memory usage and a memory limit. The gap leaves space for
 /// requests in flight, the Raft log cache and the buffers for writing a checkpoint.

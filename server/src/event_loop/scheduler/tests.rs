@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use quorate_core::internal::interface::Request;
+use quorate_core::protocol::interface::Request;
 
 use super::super::CoalescingStream;
 use super::super::tests::event_loop;

@@ -4,9 +4,9 @@ use std::cell::RefCell;
 use std::pin::Pin;
 use std::time::Duration;
 
-use quorate_core::internal::interface::{Input, Output, Write};
-use quorate_core::node::{LogContents, Status};
-use quorate_core::types::MemberId;
+use quorate_core::machine::node::{LogContents, Status};
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::{Input, Output, Write};
 
 /// A simulated process exits by panicking. The panic message is this prefix followed by the exit
 /// code.
@@ -16,7 +16,6 @@ pub const EXITED: &str = "the simulated process exits with code ";
 pub type ThreadBody = Pin<Box<dyn Future<Output = ()>>>;
 
 /// Returns how much of each limited resource a member is using on behalf of its clients.
-#[doc(hidden, alias = "unstable")]
 pub type UsageProbe = Box<dyn Fn() -> Vec<(&'static str, u64)>>;
 
 /// The simulator's hooks, shared by all simulated members.
@@ -34,15 +33,12 @@ pub trait Director {
     }
 
     /// Called when a member has started its threads.
-    #[doc(hidden, alias = "unstable")]
     fn on_start(&mut self, _usage: UsageProbe) {}
 
     /// Called when a member reports that it is ready for clients, and when it starts to shut down.
-    #[doc(hidden, alias = "unstable")]
     fn on_readiness(&mut self, _is_ready: bool) {}
 
     /// Returns the memory limit of a member that cannot evict `pinned_bytes` of its data.
-    #[doc(hidden, alias = "unstable")]
     fn memory_limit(&mut self, _pinned_bytes: u64) -> Option<u64> {
         None
     }

@@ -8,8 +8,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::disk::Disk;
-use quorate_core::replica::Opened;
+use quorate_core::machine::replica::Opened;
+use quorate_core::primitives::disk::Disk;
 use quorate_net::rt::Stream;
 pub(crate) use tokio::spawn as spawn_blocking;
 use tokio::task::JoinHandle;
@@ -160,7 +160,7 @@ pub(crate) fn exit(code: i32) -> ! {
 }
 
 /// Exits the simulated process, because the state of its WAL on disk is unknown.
-pub(crate) fn fail(error: quorate_core::wal::WalError) {
+pub(crate) fn fail(error: quorate_core::files::wal::WalError) {
     tracing::error!(%error, "cannot write the WAL; exiting");
     exit(1);
 }

@@ -164,7 +164,6 @@ pub(crate) fn allocator_statistics(buffer: &mut [u8]) {
 
 /// Defines the process-wide symbols that Quorate's own binaries need along with mimalloc. Defining
 /// them in this library would impose them on every program that embeds a member.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! define_allocator_hooks {
     () => {

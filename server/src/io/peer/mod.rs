@@ -20,14 +20,14 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use http::HeaderValue;
 use hyper::body::Body;
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::{Input, Request, Response, StopReason};
-use quorate_core::repair::{PeerState, RejoinRequest, ValueCopy, ValueId};
-use quorate_core::types::{LeaseId, MemberId, Revision};
-use quorate_net::internal::{PeerRuntimes, TokenDigest};
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::repair::{PeerState, RejoinRequest, ValueCopy, ValueId};
+use quorate_core::primitives::types::{LeaseId, MemberId, Revision};
+use quorate_core::protocol::interface::{Input, Request, Response, StopReason};
+use quorate_net::peer::runtimes::PeerRuntimes;
 use quorate_net::peer::{
     CallError, Endpoint, Identity, IncomingSnapshot, LocalNode, PeerClient, PeerEvent, PeerStatus,
-    PeerTls, Service, Transport, TransportConfig, Versions,
+    PeerTls, Service, TokenDigest, Transport, TransportConfig, Versions,
 };
 use quorate_net::rt::{Bound, JoinSet, Listener};
 use quorate_proto::etcdserverpb as pb;

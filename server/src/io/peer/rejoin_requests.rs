@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, PoisonError};
 
-use quorate_core::internal::interface::Input;
-use quorate_core::repair::{PeerState, RejoinRequest, Verdict};
-use quorate_core::types::Ticket;
+use quorate_core::primitives::repair::{PeerState, RejoinRequest, Verdict};
+use quorate_core::primitives::types::Ticket;
+use quorate_core::protocol::interface::Input;
 use tokio::sync::oneshot;
 use tracing::{info, warn};
 

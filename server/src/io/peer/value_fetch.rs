@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use quorate_core::repair::{ValueCopy, ValueId, ValueQuery};
-use quorate_core::types::MemberId;
+use quorate_core::primitives::repair::{ValueCopy, ValueId, ValueQuery};
+use quorate_core::primitives::types::MemberId;
 use quorate_net::peer::Transport;
 use tracing::{error, info};
 

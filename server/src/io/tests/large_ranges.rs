@@ -1,8 +1,8 @@
 //! Tests large range responses, which are encoded incrementally while they are sent.
 
 use futures_util::StreamExt as _;
-use quorate_core::mvcc::Store;
-use quorate_core::types::LeaseId;
+use quorate_core::primitives::types::LeaseId;
+use quorate_core::store::mvcc::Store;
 use quorate_proto::etcdserverpb as pb;
 use tonic::codec::CompressionEncoding::Gzip;
 

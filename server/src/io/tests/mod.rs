@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::internal::interface::{Input, Request, RequestIds, Response};
+use quorate_core::protocol::interface::{Input, Request, RequestIds, Response};
 use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
 use quorate_net::rt::{Detached, Remote};
 use quorate_proto::etcdserverpb as pb;

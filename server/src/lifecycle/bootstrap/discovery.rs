@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 use quorate_net::client::{self, Client, ClientError, Endpoint, EndpointError, Security};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;

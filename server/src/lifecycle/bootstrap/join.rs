@@ -4,13 +4,13 @@
 //! The member starts with an empty WAL, and the leader sends it entries or a snapshot.
 
 use futures_util::future::join_all;
-use quorate_core::disk::Disk;
-use quorate_core::internal::interface::Peer;
-use quorate_core::member::version::major_minor;
-use quorate_core::node::Recovered;
-use quorate_core::replica::EmptyDisk;
-use quorate_core::types::{ClusterId, MemberId};
-use quorate_core::wal::Metadata;
+use quorate_core::files::wal::Metadata;
+use quorate_core::machine::node::Recovered;
+use quorate_core::machine::replica::EmptyDisk;
+use quorate_core::primitives::disk::Disk;
+use quorate_core::primitives::types::{ClusterId, MemberId};
+use quorate_core::protocol::interface::Peer;
+use quorate_core::state::member::version::major_minor;
 use quorate_net::peer::{Endpoint, PeerClient, TransportConfig, Versions};
 use quorate_proto::etcdserverpb as pb;
 use tracing::{info, warn};

@@ -25,20 +25,19 @@ mod srv;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::disk::{Disk, DiskError};
-use quorate_core::internal::interface::Write;
-use quorate_core::internal::open_with;
-use quorate_core::lease;
-use quorate_core::lifecycle::needs_operator;
-use quorate_core::node::{RecoverError, Recovered};
-use quorate_core::rejoin::{JOURNAL, Journal, cause_of_opened};
-use quorate_core::repair::{Cause, REMEDY};
-use quorate_core::replica::{
-    EmptyDisk, ExistingData, OpenError, Opened, PreloadedCheckpoint, Replica, Work,
+use quorate_core::files::checkpoint::MemberRecord;
+use quorate_core::files::wal::{self, Metadata, WalError};
+use quorate_core::machine::node::{RecoverError, Recovered};
+use quorate_core::machine::replica::{
+    EmptyDisk, ExistingData, OpenError, Opened, PreloadedCheckpoint, Replica, Work, open_with,
 };
-use quorate_core::types::MemberId;
-use quorate_core::wal::{self, Metadata, WalError};
+use quorate_core::maintenance::lifecycle::needs_operator;
+use quorate_core::maintenance::repair::rejoin::{JOURNAL, Journal, cause_of_opened};
+use quorate_core::primitives::disk::{Disk, DiskError};
+use quorate_core::primitives::repair::{Cause, REMEDY};
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::Write;
+use quorate_core::store::lease;
 use quorate_net::peer::TransportConfig;
 use tracing::{info, warn};
 

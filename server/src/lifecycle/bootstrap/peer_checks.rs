@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::repair::{Cause, PARTIAL_RESTORE};
-use quorate_core::types::{ClusterId, MemberId};
-use quorate_core::wal::Metadata;
-use quorate_net::internal::{PeerMembers, TokenDigest};
-use quorate_net::peer::{Endpoint, PeerClient, TransportConfig};
+use quorate_core::files::checkpoint::MemberRecord;
+use quorate_core::files::wal::Metadata;
+use quorate_core::primitives::repair::{Cause, PARTIAL_RESTORE};
+use quorate_core::primitives::types::{ClusterId, MemberId};
+use quorate_net::peer::{Endpoint, PeerClient, PeerMembers, TokenDigest, TransportConfig};
 use quorate_proto::etcdserverpb as pb;
 use tokio::time::timeout;
 use tracing::warn;

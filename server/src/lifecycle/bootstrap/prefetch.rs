@@ -4,8 +4,8 @@
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 
-use quorate_core::lease;
-use quorate_core::replica::{self, PreloadedCheckpoint};
+use quorate_core::machine::replica::{self, PreloadedCheckpoint};
+use quorate_core::store::lease;
 
 use crate::host::{self, SharedDisk};
 

@@ -177,7 +177,7 @@ impl SrvQuery<'_> {
 
 /// Resolves `host` to its first IPv4 address, or to its first address if it has no IPv4 address.
 async fn first_address(host: &str, port: u16) -> Result<SocketAddr, String> {
-    let addresses = quorate_net::internal::lookup_host(&with_port(host, port)).await;
+    let addresses = quorate_client::socket::lookup_host(&with_port(host, port)).await;
     let addresses = addresses.map_err(|_| format!("lookup {host}: no such host"))?;
     let ipv4 = addresses.iter().find(|address| address.is_ipv4());
     ipv4.or_else(|| addresses.first())

@@ -14,8 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_net::client::{History, RetryLog};
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::internal::errors;
+use quorate_proto::{errors, etcdserverpb as pb};
 use tokio::sync::{Notify, mpsc, watch};
 use tonic::{Code, Response, Status};
 

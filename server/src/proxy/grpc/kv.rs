@@ -34,7 +34,7 @@ impl KvProxy {
     /// empty.
     fn check_key(&self, key: &[u8]) -> Result<(), Status> {
         if key.is_empty() && !self.namespace.is_root() {
-            let error = quorate_net::internal::RequestError::EmptyKey;
+            let error = quorate_core::primitives::error::RequestError::EmptyKey;
             return Err(Status::new((error.code() as i32).into(), error.message()));
         }
         Ok(())

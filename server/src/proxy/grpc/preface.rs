@@ -4,7 +4,8 @@
 use std::io::{self, Cursor};
 use std::time::Duration;
 
-use quorate_net::internal::{ConnectionLog, Http2Stream};
+use quorate_net::http2::stream::Http2Stream;
+use quorate_net::rejections::ConnectionLog;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -40,7 +41,7 @@ pub(super) async fn reassemble<'a>(
 
 #[cfg(test)]
 mod tests {
-    use quorate_net::internal::RejectionLog;
+    use quorate_net::rejections::RejectionLog;
     use quorate_net::rt::Remote;
 
     use super::*;

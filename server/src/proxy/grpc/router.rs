@@ -23,7 +23,7 @@ use quorate_net::grpc::v3lockpb::lock_server::LockServer;
 use quorate_net::grpc::{MessageCodec, compression, txn};
 use quorate_net::half_close::HalfClose;
 use quorate_net::http2::{self, HeaderBudget};
-use quorate_net::internal::{ConnectionLog, HTTP1_HEADERS_MAX, RejectionLog};
+use quorate_net::rejections::{ConnectionLog, HTTP1_HEADERS_MAX, RejectionLog};
 use quorate_net::rt::{ConnectionLimit, Executor, Listener, Stream, Timer};
 use quorate_net::tls::ServerTls;
 use quorate_proto::etcdserverpb as pb;

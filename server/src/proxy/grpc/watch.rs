@@ -7,12 +7,11 @@ use std::collections::HashMap;
 
 use quorate_net::client::History;
 use quorate_net::grpc::etcdserverpb::watch_server::Watch;
-use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
-use quorate_proto::internal::errors;
 use quorate_proto::mvccpb::Event;
 use quorate_proto::mvccpb::event::EventType;
+use quorate_proto::{errors, etcdserverpb as pb};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;

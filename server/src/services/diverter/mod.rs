@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, Request};
-use quorate_core::request::{is_read_only, is_serializable};
+use quorate_core::store::request::{is_read_only, is_serializable};
 use quorate_net::grpc::{deadline, metadata};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::read::decode;

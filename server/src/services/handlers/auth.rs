@@ -1,8 +1,8 @@
 //! The Auth service: login, user and role management, and enabling or disabling auth. Every request
 //! goes through the Raft log, including read-only ones, except for `AuthStatus` next to etcd 3.4.
 
-use quorate_core::error::RequestError;
-use quorate_core::member::version::major_minor;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::state::member::version::major_minor;
 use quorate_net::grpc::etcdserverpb::auth_server;
 use quorate_proto::etcdserverpb as pb;
 use tonic::{Request, Response, Status, async_trait};

@@ -6,13 +6,13 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use http::HeaderValue;
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::{
+use quorate_core::files::checkpoint::MemberRecord;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::{
     MembersChange, Request as NodeRequest, Response as NodeResponse,
 };
-use quorate_core::member::member_id;
-use quorate_core::types::MemberId;
+use quorate_core::state::member::member_id;
 use quorate_net::grpc::etcdserverpb::cluster_server;
 use quorate_proto::etcdserverpb as pb;
 use tokio::select;

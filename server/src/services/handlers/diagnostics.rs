@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use quorate_core::auth::{Identity, Rules};
-use quorate_core::error::RequestError;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::state::auth::{Identity, Rules};
 use quorate_net::diagnostics::{PrefixLoadRequest, PrefixReport, PrefixRow, PrefixSpaceRequest};
-use quorate_net::internal::{ConnectError, MemberReport, MemberReportRequest, PrefixQuota};
+use quorate_net::member_report::{ConnectError, MemberReport, MemberReportRequest, PrefixQuota};
 use tonic::body::Body;
 use tonic::{Request, Response, Status};
 

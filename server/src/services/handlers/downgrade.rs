@@ -4,12 +4,11 @@
 //! The version checks are implemented in `quorate_core`. This module runs them in the same order as
 //! etcd.
 
-use quorate_core::error::RequestError;
-use quorate_core::member::version::{check_downgrade, downgrade_target, major_minor};
-use quorate_proto::etcdserverpb as pb;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::state::member::version::{check_downgrade, downgrade_target, major_minor};
 use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
-use quorate_proto::internal::errors;
 use quorate_proto::membershippb::DowngradeInfoSetRequest;
+use quorate_proto::{errors, etcdserverpb as pb};
 use tonic::Status;
 use tracing::warn;
 

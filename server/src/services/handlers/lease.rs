@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, Stream, StreamExt as _};
-use quorate_core::auth::{Identity, Rules};
-use quorate_core::internal::interface::{Request as NodeRequest, Response as NodeResponse};
-use quorate_core::request::LEASE_GRANT_BYTES;
-use quorate_core::types::LeaseId;
+use quorate_core::primitives::types::LeaseId;
+use quorate_core::protocol::interface::{Request as NodeRequest, Response as NodeResponse};
+use quorate_core::state::auth::{Identity, Rules};
+use quorate_core::store::request::LEASE_GRANT_BYTES;
 use quorate_net::grpc::etcdserverpb::lease_server;
 use quorate_net::rt::tunable;
 use quorate_proto::etcdserverpb as pb;

@@ -6,13 +6,12 @@
 
 use std::time::Instant;
 
-use quorate_core::checkpoint::CheckpointError;
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::Request as NodeRequest;
-use quorate_core::types::{MemberId, Revision};
+use quorate_core::files::checkpoint::CheckpointError;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::{MemberId, Revision};
+use quorate_core::protocol::interface::Request as NodeRequest;
 use quorate_net::grpc::etcdserverpb::maintenance_server;
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::internal::errors;
+use quorate_proto::{errors, etcdserverpb as pb};
 use tonic::{Request, Response, Status, async_trait};
 
 use super::{Api, downgrade, snapshot};

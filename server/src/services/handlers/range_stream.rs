@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use futures_util::stream::{self, TryStreamExt as _};
-use quorate_core::mvcc::RangeCursor;
+use quorate_core::store::mvcc::RangeCursor;
 use quorate_proto::etcdserverpb as pb;
 
 use crate::services::pipeline::caller::ReadPermit;

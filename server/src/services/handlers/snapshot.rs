@@ -14,8 +14,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use quorate_core::checkpoint::SharedJob;
-use quorate_core::internal::interface::{Request, Response};
+use quorate_core::files::checkpoint::SharedJob;
+use quorate_core::protocol::interface::{Request, Response};
 use quorate_net::rt::tunable;
 use quorate_proto::etcdserverpb as pb;
 use tonic::Status;

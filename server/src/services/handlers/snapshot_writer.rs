@@ -18,10 +18,10 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_core::checkpoint::{CheckpointError, SharedJob};
-use quorate_core::disk::{DiskError, DiskErrorKind};
-use quorate_core::mvcc::View;
-use quorate_core::types::{Index, Revision};
+use quorate_core::files::checkpoint::{CheckpointError, SharedJob};
+use quorate_core::primitives::disk::{DiskError, DiskErrorKind};
+use quorate_core::primitives::types::{Index, Revision};
+use quorate_core::store::mvcc::View;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 
@@ -351,9 +351,9 @@ fn send_error(message: &str) -> DiskError {
 mod tests {
     use std::thread;
 
-    use quorate_core::checkpoint::{Contents, Job};
-    use quorate_core::mvcc::{Row, Store};
-    use quorate_core::types::LeaseId;
+    use quorate_core::files::checkpoint::{Contents, Job};
+    use quorate_core::primitives::types::LeaseId;
+    use quorate_core::store::mvcc::{Row, Store};
 
     use super::*;
 
@@ -424,7 +424,7 @@ mod tests {
 
     /// Loads a snapshot and returns its rows.
     fn history_of(snapshot: Vec<u8>) -> Vec<Row> {
-        let loaded = quorate_core::checkpoint::load(snapshot.into()).unwrap();
+        let loaded = quorate_core::files::checkpoint::load(snapshot.into()).unwrap();
         loaded.rows.map(Result::unwrap).collect()
     }
 
@@ -474,10 +474,12 @@ mod tests {
 
     fn without_room() -> Arc<Vitals> {
         let vitals = Arc::new(Vitals::default());
-        vitals.space.publish(quorate_core::internal::SpaceStatus {
-            spool_bytes: Some(0),
-            ..Default::default()
-        });
+        vitals
+            .space
+            .publish(quorate_core::machine::node::space::SpaceStatus {
+                spool_bytes: Some(0),
+                ..Default::default()
+            });
         vitals
     }
 

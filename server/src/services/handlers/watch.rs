@@ -14,10 +14,10 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use futures_util::{Stream, stream};
-use quorate_core::auth::permit_watch;
-use quorate_core::error::RequestError;
-use quorate_core::internal::{Pulled, ReplyBudget};
-use quorate_core::watch::StreamId;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::state::auth::permit_watch;
+use quorate_core::store::watch::StreamId;
+use quorate_core::store::watch::deliver::{Pulled, ReplyBudget};
 use quorate_net::grpc::etcdserverpb::watch_server;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _};
 use http_body::Frame;
-use quorate_core::internal::Pulled;
-use quorate_core::watch::StreamId;
+use quorate_core::store::watch::StreamId;
+use quorate_core::store::watch::deliver::Pulled;
 use tonic::Status;
 
 use super::watch_encoding::{Chunks, append, append_shared, encode, encode_large, is_inline};

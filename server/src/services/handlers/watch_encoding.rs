@@ -9,7 +9,7 @@ use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use prost::Message as _;
-use quorate_core::internal::LargeRevision;
+use quorate_core::store::watch::large::LargeRevision;
 use quorate_net::grpc::messages::FRAME_HEADER_BYTES;
 use quorate_net::rt::tunable;
 use quorate_proto::etcdserverpb as pb;

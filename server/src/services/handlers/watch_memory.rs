@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use quorate_core::internal::{Offer, Pulled, ReplyBudget};
+use quorate_core::store::watch::deliver::{Offer, Pulled, ReplyBudget};
 use quorate_proto::mvccpb;
 use sha2::{Digest as _, Sha256};
 use tonic::Status;

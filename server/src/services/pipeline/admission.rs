@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, Response};
-use quorate_core::error::RequestError;
+use quorate_core::primitives::error::RequestError;
 use quorate_net::grpc::metadata;
 use tonic::body::Body;
 
@@ -108,8 +108,8 @@ mod tests {
 
     #[test]
     fn call_that_requires_a_leader_waits_only_as_long_as_etcd_might_have_had_one() {
-        use quorate_core::availability::Availability;
-        use quorate_core::availability::Condition::{Healthy, Isolated};
+        use quorate_core::decisions::availability::Availability;
+        use quorate_core::decisions::availability::Condition::{Healthy, Isolated};
 
         let state = crate::event_loop::tests::state(Default::default());
         let go = quorate_testkit::requests::as_go_client(tonic::Request::new(()));

@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use http::{HeaderMap, Response};
 use http_body::{Body as HttpBody, Frame, SizeHint};
-use quorate_core::member::version::major_minor;
+use quorate_core::state::member::version::major_minor;
 use quorate_net::grpc::metadata;
 use tonic::Status;
 use tonic::body::Body;

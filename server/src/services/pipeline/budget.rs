@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use quorate_core::error::RequestError;
-use quorate_core::internal::Footprint;
-use quorate_core::mvcc::{Listing, View};
+use quorate_core::primitives::error::RequestError;
+use quorate_core::store::mvcc::{Listing, View};
+use quorate_core::store::request::footprint::Footprint;
 use quorate_net::rt::tunable;
 use tonic::Status;
 

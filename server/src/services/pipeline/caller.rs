@@ -8,10 +8,10 @@
 use std::sync::Arc;
 
 use http::{Extensions, HeaderMap, HeaderValue};
-use quorate_core::auth::{Identity, Rules};
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::{Request as NodeRequest, Response as NodeResponse};
-use quorate_core::types::{Index, LeaseId};
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::{Index, LeaseId};
+use quorate_core::protocol::interface::{Request as NodeRequest, Response as NodeResponse};
+use quorate_core::state::auth::{Identity, Rules};
 use quorate_net::grpc::metadata;
 use tonic::Status;
 

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderValue, StatusCode};
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::{Request, Response};
-use quorate_core::types::{LeaseId, MemberId};
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::{LeaseId, MemberId};
+use quorate_core::protocol::interface::{Request, Response};
 use quorate_net::peer::{CallError, Transport};
 use quorate_proto::etcdserverpb as pb;
 use tokio::time::{Instant, sleep, sleep_until};

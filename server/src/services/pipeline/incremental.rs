@@ -19,9 +19,9 @@ use futures_util::stream::{Stream, StreamExt as _};
 use http::Response;
 use http_body::Frame;
 use prost::Message as _;
-use quorate_core::error::RequestError;
-use quorate_core::internal::ListedTxn;
-use quorate_core::mvcc::{Listing, StreamedListing, View};
+use quorate_core::primitives::error::RequestError;
+use quorate_core::store::mvcc::transaction::ListedTxn;
+use quorate_core::store::mvcc::{Listing, StreamedListing, View};
 use quorate_net::rt::tunable;
 use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
@@ -303,8 +303,8 @@ impl http_body::Body for IncrementalBody {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::mvcc::Store;
-    use quorate_core::types::LeaseId;
+    use quorate_core::primitives::types::LeaseId;
+    use quorate_core::store::mvcc::Store;
 
     use super::*;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use futures_util::stream::{self, Stream, StreamExt as _};
 use http::HeaderMap;
-use quorate_core::error::RequestError;
-use quorate_core::internal::SpaceState;
+use quorate_core::machine::node::space::plan::SpaceState;
+use quorate_core::primitives::error::RequestError;
 use tonic::Status;
 
 use super::{admission, status};

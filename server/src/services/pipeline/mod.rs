@@ -19,7 +19,7 @@ pub(super) mod required_auth;
 pub(super) mod txn_decoding;
 pub(super) mod value_check;
 
-use quorate_core::error::RequestError;
+use quorate_core::primitives::error::RequestError;
 use tonic::{Code, Status};
 
 /// Converts a request error to a gRPC status.

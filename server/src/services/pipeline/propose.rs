@@ -4,12 +4,12 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_core::apply::entry;
-use quorate_core::auth::Identity;
-use quorate_core::error::RequestError;
-use quorate_core::internal::Footprint;
-use quorate_core::internal::interface::{Request, Response};
-use quorate_core::types::Ticket;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::Ticket;
+use quorate_core::protocol::interface::{Request, Response};
+use quorate_core::state::apply::entry;
+use quorate_core::state::auth::Identity;
+use quorate_core::store::request::footprint::Footprint;
 use quorate_proto::{encode_entry, etcdserverpb as pb};
 use tokio::time::timeout;
 use tonic::Status;

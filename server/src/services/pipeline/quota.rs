@@ -9,8 +9,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate_core::error::RequestError;
-use quorate_core::request::fits_quota;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::store::request::fits_quota;
 use quorate_etcd_cli::table::size;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;

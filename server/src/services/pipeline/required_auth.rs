@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use quorate_core::error::RequestError;
+use quorate_core::primitives::error::RequestError;
 use quorate_proto::authpb::UserAddOptions;
 use quorate_proto::etcdserverpb as pb;
 use tonic::Status;

@@ -2,8 +2,8 @@
 //! because its tree would take up to 64 times the size of the request.
 
 use bytes::Bytes;
-use quorate_core::error::RequestError;
-use quorate_core::request;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::store::request;
 use quorate_net::grpc::txn::{self, Branch, Fold, Tree};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;

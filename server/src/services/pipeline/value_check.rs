@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_core::auth::{Identity, Rules};
-use quorate_core::internal::ValueReads;
+use quorate_core::state::auth::{Identity, Rules};
+use quorate_core::store::request::value_reads::ValueReads;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 

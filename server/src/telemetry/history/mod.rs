@@ -10,8 +10,8 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_core::node::Status;
-use quorate_core::types::MemberId;
+use quorate_core::machine::node::Status;
+use quorate_core::primitives::types::MemberId;
 use quorate_net::peer::Transport;
 use serde::{Serialize, Serializer};
 

@@ -3,8 +3,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use quorate_core::node::Status;
-use quorate_core::types::MemberId;
+use quorate_core::machine::node::Status;
+use quorate_core::primitives::types::MemberId;
 use quorate_net::peer::PeerStatus;
 use serde::Serialize;
 

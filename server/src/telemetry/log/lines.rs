@@ -4,11 +4,11 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use quorate_core::apply::Reconciliation;
-use quorate_core::internal::interface::Applied;
-use quorate_core::node::ForcedNewCluster;
-use quorate_core::types::{ClusterId, MemberId, Revision};
-use quorate_core::wal::Metadata;
+use quorate_core::files::wal::Metadata;
+use quorate_core::machine::node::ForcedNewCluster;
+use quorate_core::primitives::types::{ClusterId, MemberId, Revision};
+use quorate_core::protocol::interface::Applied;
+use quorate_core::state::apply::Reconciliation;
 use tracing::{error, info, warn};
 
 pub(crate) use super::starting::starting_server;

@@ -1,7 +1,6 @@
 //! Logging with etcd-compatible messages. `lines` defines the messages that external tools match;
 //! `quorate_daemon::log` handles formatting and output.
 
-#[doc(hidden)]
 pub mod lines;
 mod starting;
 

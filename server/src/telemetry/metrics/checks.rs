@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use quorate_core::types::MemberId;
-use quorate_net::internal::ProbeSummary;
+use quorate_core::primitives::types::MemberId;
+use quorate_net::peer::probe_history::ProbeSummary;
 use quorate_net::rt::ConnectionLimit;
 
 use super::exposition::Exposition;

@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 use self::per_thread::ThreadShards;
 use self::value::doubling;

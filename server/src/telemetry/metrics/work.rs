@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use quorate_core::internal::interface::Applied;
-use quorate_core::node::{Counts, LEASE_TTL_BOUNDS};
+use quorate_core::machine::node::{Counts, LEASE_TTL_BOUNDS};
+use quorate_core::protocol::interface::Applied;
 
 use super::backups::BackupMetrics;
 use super::per_thread::FROM_100_US;

@@ -10,8 +10,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
-use quorate_core::internal::ListedTxn;
-use quorate_core::mvcc::{Listing, is_in_order};
+use quorate_core::store::mvcc::transaction::ListedTxn;
+use quorate_core::store::mvcc::{Listing, is_in_order};
 use quorate_net::diagnostics::{Load, PrefixReport, PrefixRow};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;

@@ -1,7 +1,7 @@
 //! Sums the live data and the history under each prefix, in a scan that reads no values.
 
-use quorate_core::internal::{VersionScan, VersionSize};
-use quorate_core::mvcc::View;
+use quorate_core::store::mvcc::View;
+use quorate_core::store::mvcc::version_scan::{VersionScan, VersionSize};
 use quorate_net::diagnostics::{PrefixReport, PrefixRow, Space};
 
 use super::tally::{Amount, RowFilter, Tally};
@@ -83,8 +83,8 @@ impl Amount for Space {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::mvcc::Store;
-    use quorate_core::types::LeaseId;
+    use quorate_core::primitives::types::LeaseId;
+    use quorate_core::store::mvcc::Store;
 
     use super::*;
 

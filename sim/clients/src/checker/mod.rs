@@ -24,18 +24,18 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use prost::Message as _;
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::Response;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::protocol::interface::Response;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::raftpb::{Entry, EntryType};
-use quorate_sim::check::ledger::{Committed, Ledger};
-use quorate_sim::check::linearizability::{self, ObservedRead, Reading, may_be_stale};
-use quorate_sim::check::lock::{LockAcquisition, Locks};
-use quorate_sim::check::watch::{WatchChecker, WatchOutcome};
-use quorate_sim::check::{Checked, Facts, Violation};
-use quorate_sim::internal::Symptom;
-use quorate_sim::model::Model;
+use quorate_sim::engine::check::ledger::{Committed, Ledger};
+use quorate_sim::engine::check::linearizability::{self, ObservedRead, Reading, may_be_stale};
+use quorate_sim::engine::check::lock::{LockAcquisition, Locks};
+use quorate_sim::engine::check::symptoms::Symptom;
+use quorate_sim::engine::check::watch::{WatchChecker, WatchOutcome};
+use quorate_sim::engine::check::{Checked, Facts, Violation};
+use quorate_sim::oracle::model::Model;
 
 use crate::history::{Call, CallResponse, History, Outcome, Request, WatchHistory};
 
@@ -122,7 +122,6 @@ impl LogChecker {
     }
 
     /// Checks all calls, watches, leases and locks in `history`, and returns the first violation.
-    #[doc(hidden, alias = "unstable")]
     pub fn check(&mut self, history: &History) -> Checked {
         self.check_calls(&history.calls)?;
         for watch_history in &history.watches {

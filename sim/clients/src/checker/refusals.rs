@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use prost::Message as _;
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::Response;
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::internal::errors;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::protocol::interface::Response;
 use quorate_proto::v3lockpb::LockRequest;
-use quorate_sim::internal::Checked;
-use quorate_sim::model::Applied;
+use quorate_proto::{errors, etcdserverpb as pb};
+use quorate_sim::engine::check::Checked;
+use quorate_sim::oracle::model::Applied;
 
 use super::LogChecker;
 use crate::history::{Call, Outcome, Request};

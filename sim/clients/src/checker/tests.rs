@@ -1,9 +1,8 @@
 //! Tests for the checker that verifies a client history against the committed Raft log. For each
 //! property, a test confirms that the checker reports a violation.
 
-use quorate_proto::internal::errors;
-use quorate_proto::{mvccpb, v3lockpb};
-use quorate_sim::internal::generator::{get_key, put_key};
+use quorate_proto::{errors, mvccpb, v3lockpb};
+use quorate_sim::engine::clients::workload::generator::{get_key, put_key};
 
 use super::*;
 

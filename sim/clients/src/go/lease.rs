@@ -4,8 +4,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use quorate_net::client::ClientError;
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::internal::errors;
+use quorate_proto::{errors, etcdserverpb as pb};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Status;

@@ -14,11 +14,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use quorate_client::proto::Rpc;
-use quorate_core::error::RequestError;
+use quorate_core::primitives::error::RequestError;
 use quorate_net::client::{ClientError, User};
 use quorate_net::rt::JoinSet;
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::internal::errors;
+use quorate_proto::{errors, etcdserverpb as pb};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};

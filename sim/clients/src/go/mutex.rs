@@ -2,13 +2,12 @@
 
 use bytes::Bytes;
 use quorate_net::client::ClientError;
-use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::range_request::SortOrder;
 use quorate_proto::etcdserverpb::response_op::Response::ResponseRange;
-use quorate_proto::internal::errors;
 use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::v3lockpb::{LockRequest, LockResponse};
-use quorate_sim::internal::generator::{contenders, get_key, lock_txn, put_key};
+use quorate_proto::{errors, etcdserverpb as pb};
+use quorate_sim::engine::clients::workload::generator::{contenders, get_key, lock_txn, put_key};
 use tokio::sync::oneshot;
 use tonic::Status;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_core::error::RequestError;
+use quorate_core::primitives::error::RequestError;
 use tonic::{Code, Status};
 
 /// The number of times that a unary call is sent before its error is returned.

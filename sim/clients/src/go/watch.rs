@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_core::error::RequestError;
+use quorate_core::primitives::error::RequestError;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};

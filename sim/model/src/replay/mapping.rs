@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use prost::Message as _;
-use quorate_core::availability::Extension;
+use quorate_core::decisions::availability::Extension;
 use quorate_proto::etcdserverpb::InternalRaftRequest;
 use quorate_proto::raftpb::{self, ConfChange, ConfChangeType, Entry, HardState, MessageType};
 

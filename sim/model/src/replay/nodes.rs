@@ -7,10 +7,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::availability::Extension;
-use quorate_core::internal::interface::{Input, Output, Request, SnapshotRecord, Write};
-use quorate_core::node::Recovered;
-use quorate_core::{MemberId, Time, lease};
+use quorate_core::decisions::availability::Extension;
+use quorate_core::machine::node::Recovered;
+use quorate_core::primitives::types::{MemberId, Time};
+use quorate_core::protocol::interface::{Input, Output, Request, SnapshotRecord, Write};
+use quorate_core::store::lease;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::raftpb::{self, Entry, HardState, MessageType};
 
@@ -157,7 +158,8 @@ impl Nodes {
     fn compare_member(&self, id: u64, model: &Member) -> Result<(), String> {
         let (node, driver, map) = (&self.cluster.nodes[&id], &self.drivers[&id], &self.mapping);
         let status = node.status();
-        let log_to = |index: quorate_core::Index| map.log((index.0, status.last.1.0));
+        let log_to =
+            |index: quorate_core::primitives::types::Index| map.log((index.0, status.last.1.0));
         same("the exit reason", self.cluster.stopped.get(&id), None)?;
         same("the term", mapping::term(status.term.0), model.raft.term)?;
         same(

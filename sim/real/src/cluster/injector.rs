@@ -165,7 +165,7 @@ impl Cluster {
 mod tests {
     use std::path::Path;
 
-    use quorate_sim::internal::plan::Direction;
+    use quorate_sim::case::plan::Direction;
 
     use super::*;
     use crate::cluster::State;

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
-use quorate_sim::internal::deployment::{Deployment, Latency};
+use quorate_sim::case::deployment::{Deployment, Latency};
 use quorate_testkit::{Member, Process, Signal};
 
 use crate::fault::{LinkFault, Links};

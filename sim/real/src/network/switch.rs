@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use quorate_sim::random::{Purpose, Stream};
+use quorate_sim::runtime::random::{Purpose, Stream};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::Instant;

@@ -6,10 +6,10 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorate_sim::check::Violation;
-use quorate_sim::internal::Note;
-use quorate_sim::internal::plan::{Action, Direction, Extent, Shape, engine_only};
-use quorate_sim::random::{Purpose, Stream};
+use quorate_sim::case::plan::{Action, Direction, Extent, Shape, engine_only};
+use quorate_sim::engine::check::Violation;
+use quorate_sim::runtime::random::{Purpose, Stream};
+use quorate_sim::runtime::record::notes::Note;
 use quorate_sim_clients::partition::blocked_links;
 use quorate_sim_clients::plan::{ClusterView, FaultSchedule};
 use tokio::task::JoinHandle;

@@ -4,8 +4,8 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use quorate_sim::internal::Note;
-use quorate_sim::record::Position;
+use quorate_sim::runtime::record::Position;
+use quorate_sim::runtime::record::notes::Note;
 use quorate_sim_clients::recorder::HistoryRecorder;
 
 /// The events of a run, in chronological order.

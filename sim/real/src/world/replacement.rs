@@ -4,8 +4,8 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorate_sim::check::Violation;
-use quorate_sim::internal::Note;
+use quorate_sim::engine::check::Violation;
+use quorate_sim::runtime::record::notes::Note;
 
 use super::journal::{Journal, JournalEvent};
 use crate::cluster::Cluster;

@@ -7,10 +7,10 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::types::MemberId;
-use quorate_sim::internal::run::Failure;
-use quorate_sim::record::history::MemberState;
-use quorate_sim::record::{self, Event, EventLocation, Record, WatchDelivery, summary};
+use quorate_core::primitives::types::MemberId;
+use quorate_sim::engine::run::Failure;
+use quorate_sim::runtime::record::history::MemberState;
+use quorate_sim::runtime::record::{self, Event, EventLocation, Record, WatchDelivery, summary};
 use quorate_sim_clients::history::{Call, CallResponse, Outcome, Request};
 
 use super::journal::{JournalEntry, JournalEvent, MemberStatus};
@@ -34,7 +34,6 @@ enum PendingKind {
 
 impl RunResult {
     /// Returns the violated property and its message, if the run failed.
-    #[doc(hidden, alias = "unstable")]
     pub fn failure(&self) -> Option<Failure> {
         self.violation.clone().map(Failure::from)
     }

@@ -9,13 +9,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::lease;
-use quorate_core::types::MemberId;
-use quorate_sim::check::ledger::Committed;
-use quorate_sim::check::{Checked, Facts, Violation};
-use quorate_sim::history::{CheckStats, History, HistoryError};
-use quorate_sim::internal::comparison::Figures;
-use quorate_sim::internal::plan::Action;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::store::lease;
+use quorate_sim::case::plan::Action;
+use quorate_sim::engine::check::ledger::Committed;
+use quorate_sim::engine::check::{Checked, Facts, Violation};
+use quorate_sim::oracle::history::{CheckStats, History, HistoryError};
+use quorate_sim::report::comparison::Figures;
 use quorate_sim_clients::checker::{CheckCounts, LogChecker};
 use quorate_sim_clients::convergence::{self, ConvergenceTimeouts, MemberClient};
 use quorate_sim_clients::history::Outcome;
@@ -87,10 +87,8 @@ pub struct RunResult {
     /// The number of injected faults, by kind.
     pub faults: BTreeMap<&'static str, u64>,
     /// The plan indexes of the injected faults.
-    #[doc(hidden, alias = "unstable")]
     pub injected: Vec<usize>,
     /// The availability that the clients of the scenario's `[[traffic]]` saw, if it has any.
-    #[doc(hidden, alias = "unstable")]
     pub figures: Option<Figures>,
     /// The work of the upgrade, or `None` if the run has only one version.
     pub upgrade: Option<UpgradeStats>,

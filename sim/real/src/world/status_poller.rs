@@ -5,8 +5,8 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorate_sim::internal::plan::Field;
-use quorate_sim::record::Position;
+use quorate_sim::case::plan::Field;
+use quorate_sim::runtime::record::Position;
 use quorate_sim_clients::plan::ClusterView;
 use quorate_sim_clients::recorder::member_client;
 

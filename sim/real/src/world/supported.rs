@@ -2,13 +2,11 @@
 
 use std::time::Duration;
 
-use quorate_core::policy::Policies;
-use quorate_sim::internal::deployment::Deployment;
-use quorate_sim::internal::options::{Case, ComparisonOptions, Options};
-use quorate_sim::internal::plan::{
-    Action, Comparison, Fault, Field, Subject, Trigger, engine_only,
-};
-use quorate_sim::load::Group;
+use quorate_core::decisions::policy::Policies;
+use quorate_sim::case::deployment::Deployment;
+use quorate_sim::case::load::Group;
+use quorate_sim::case::options::{Case, ComparisonOptions, Options};
+use quorate_sim::case::plan::{Action, Comparison, Fault, Field, Subject, Trigger, engine_only};
 use quorate_sim::scenario::Scenario;
 use quorate_sim_clients::workload::ClientWorkload;
 

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_proto::etcdserverpb as pb;
-use quorate_sim::internal::Availability;
-use quorate_sim::internal::deployment::{Requests, TrafficWork};
-use quorate_sim::internal::options::Options;
-use quorate_sim::random::{Purpose, Stream};
+use quorate_sim::case::deployment::{Requests, TrafficWork};
+use quorate_sim::case::options::Options;
+use quorate_sim::runtime::random::{Purpose, Stream};
+use quorate_sim::scenario::availability::Availability;
 use quorate_sim_clients::go::{self, Context};
 use quorate_sim_clients::history::{CallResponse, Outcome, Request};
 use quorate_sim_clients::recorder::HistoryRecorder;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
-use quorate_sim::check::{Checked, Violation};
+use quorate_sim::engine::check::{Checked, Violation};
 use quorate_sim_clients::convergence::{ConvergenceTimeouts, MemberClient};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};

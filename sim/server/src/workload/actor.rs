@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
-use quorate_sim::check::client::Failure;
-use quorate_sim::random::{Purpose, Stream};
+use quorate_sim::engine::check::client::Failure;
+use quorate_sim::runtime::random::{Purpose, Stream};
 use quorate_sim_clients::recorder::HistoryRecorder;
 use tokio::time::sleep;
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use quorate_core::lease;
-use quorate_core::offline::Replay;
+use quorate_core::maintenance::offline::Replay;
+use quorate_core::store::lease;
 use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
 use quorate_sim_clients::history::{CallResponse, Request};

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use quorate_client::proto::{Rpc, StreamingRpc};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
-use quorate_sim::check::client::{Condition, Scope};
+use quorate_sim::engine::check::client::{Condition, Scope};
 use quorate_sim_clients::history::Request;
 use quorate_sim_clients::{go, kv_clients};
 use tokio::sync::mpsc;

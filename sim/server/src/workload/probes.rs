@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_net::client::{Client, ClientError, Watches};
 use quorate_proto::etcdserverpb as pb;
-use quorate_sim::check::client::Failure;
+use quorate_sim::engine::check::client::Failure;
 use quorate_sim_clients::history::{CallResponse, Outcome, Request};
 use quorate_sim_clients::kv_clients;
 use tokio::time::{sleep, timeout};

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::v3electionpb::ProclaimRequest;
-use quorate_sim::check::client::{Condition, Failure};
+use quorate_sim::engine::check::client::{Condition, Failure};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 

@@ -15,8 +15,8 @@ mod themes;
 
 use std::time::Duration;
 
-use quorate_core::internal::interface::APPEND_BYTES_MAX;
-use quorate_core::policy::Policies;
+use quorate_core::decisions::policy::Policies;
+use quorate_core::protocol::interface::APPEND_BYTES_MAX;
 
 use crate::case::deployment::Deployment;
 use crate::case::load::Load;

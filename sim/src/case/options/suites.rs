@@ -36,7 +36,6 @@ impl Suite {
     }
 
     /// Generates the test case of `seed`.
-    #[doc(hidden)]
     pub fn sample(self, seed: u64) -> Case {
         match self {
             Self::Random => Case::sample(seed),

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use quorate_core::policy::Policies;
+use quorate_core::decisions::policy::Policies;
 
 use super::{MILLISECOND, Options, SECOND, availability};
 use crate::case::load::{self, Group, SessionWork, WatchWork, Work};

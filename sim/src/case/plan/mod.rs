@@ -259,7 +259,6 @@ impl Swarm {
     }
 
     /// Generates a random schedule of faults, all of which start before `end_ns`.
-    #[doc(hidden)]
     pub fn sample_faults(&self, stream: &mut Stream, members: u64, end_ns: u64) -> Vec<Fault> {
         let mut faults = Vec::new();
         let mut at_ns = stream.with_tail(self.interval_ns);

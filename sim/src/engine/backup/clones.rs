@@ -3,8 +3,8 @@
 use std::rc::Rc;
 
 use quorate_backup::RestorePoint;
-use quorate_core::replica::{self, Opened, Work};
-use quorate_core::types::MemberId;
+use quorate_core::machine::replica::{self, Opened, Work};
+use quorate_core::primitives::types::MemberId;
 use quorate_proto::raftpb::EntryType;
 
 use super::restore::Listing;

@@ -8,10 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_backup::writer::{Action, Lane, Outcome, Settings, Writer};
 use quorate_backup::{ClockReading, Moment, ObjectStore as _, Observation};
-use quorate_core::checkpoint::SharedJob;
-use quorate_core::internal::interface::{Request, Response};
-use quorate_core::node::Status;
-use quorate_core::types::Ticket;
+use quorate_core::files::checkpoint::SharedJob;
+use quorate_core::machine::node::Status;
+use quorate_core::primitives::types::Ticket;
+use quorate_core::protocol::interface::{Request, Response};
 use sha2::{Digest as _, Sha256};
 
 use super::store::Connection;

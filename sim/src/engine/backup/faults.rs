@@ -1,6 +1,6 @@
 //! The faults of the object store, the writers and the clones.
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 use super::clones;
 use super::site::Command;

@@ -29,7 +29,7 @@ mod writes;
 use std::pin::Pin;
 use std::rc::Rc;
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 use self::driver::{MILLISECOND, poll_once};
 use self::site::Schedule;

@@ -1,7 +1,7 @@
 //! The machines of a clone: a second cluster that writes to the same object store.
 
-use quorate_core::internal::interface::{Config, Request};
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::{Config, Request};
 use quorate_proto::etcdserverpb as pb;
 
 use super::driver::MILLISECOND;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_backup::Moment;
 use quorate_backup::writer::{Notice, Settings};
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 
 use super::driver::{Driver, MILLISECOND, Now};

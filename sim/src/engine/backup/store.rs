@@ -13,7 +13,7 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use quorate_backup::{BackupTargetError, ObjectStore};
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 use crate::engine::backup::journal::Journal;
 use crate::runtime::initial_members::name;

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::types::MemberId;
+use quorate_core::files::checkpoint::MemberRecord;
+use quorate_core::primitives::types::MemberId;
 use quorate_proto::raftpb::{ConfChange, ConfChangeType, Entry};
 
 use super::members::conf_change_of;

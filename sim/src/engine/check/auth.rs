@@ -5,10 +5,10 @@
 //! the model's response. This module checks a member's stored auth state, and its access decisions
 //! for requests that bypass the Raft log.
 
-use quorate_core::auth::{Identity, Rules};
-use quorate_core::checkpoint::AuthContents;
-use quorate_core::error::RequestError;
-use quorate_core::types::MemberId;
+use quorate_core::files::checkpoint::AuthContents;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::state::auth::{Identity, Rules};
 
 use super::{Checked, Facts, show};
 use crate::oracle::model::{Auth, AuthCaller, unreadable_password};
@@ -147,7 +147,7 @@ fn show_decisions(decided: &Result<(), RequestError>, wanted: &Result<(), Reques
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::auth::Auth as Store;
+    use quorate_core::state::auth::Auth as Store;
     use quorate_proto::authpb::{Permission, Role, User};
     use quorate_proto::etcdserverpb as pb;
 

@@ -8,7 +8,7 @@
 //! from a leader. That first member must be a leader that counted replicas, so the entry at its
 //! commit index must be from its own term.
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 use super::raft::Position;
 use super::shadow::ShadowLog;

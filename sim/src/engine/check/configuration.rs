@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 use quorate_proto::raftpb::ConfState;
 
 use super::members::Members;

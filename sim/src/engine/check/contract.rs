@@ -9,8 +9,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use quorate_core::error::RequestError;
-use quorate_core::types::MemberId;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::MemberId;
 
 use super::ledger::Ledger;
 use super::{Checked, Facts, auth, show};

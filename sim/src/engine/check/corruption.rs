@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use quorate_core::corruption::Finding;
-use quorate_core::types::MemberId;
+use quorate_core::decisions::corruption::Finding;
+use quorate_core::primitives::types::MemberId;
 
 use super::{Checked, Facts, show};
 
@@ -106,8 +106,8 @@ impl Corruption {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::corruption::FindingKind;
-    use quorate_core::types::Revision;
+    use quorate_core::decisions::corruption::FindingKind;
+    use quorate_core::primitives::types::Revision;
 
     use super::*;
     use crate::engine::check::fixtures::*;

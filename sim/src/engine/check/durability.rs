@@ -1,10 +1,10 @@
 //! Checks durability: an acknowledged write is synced on a quorum, and everything that the WAL
 //! reports as synced survives a power loss.
 
-use quorate_core::node::LogContents;
-use quorate_core::replica::Copied;
-use quorate_core::types::MemberId;
-use quorate_core::wal;
+use quorate_core::files::wal;
+use quorate_core::machine::node::LogContents;
+use quorate_core::machine::replica::Copied;
+use quorate_core::primitives::types::MemberId;
 use quorate_proto::raftpb::{Entry, HardState};
 
 use super::ledger::Ledger;
@@ -175,8 +175,8 @@ pub fn check_power_loss(
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::internal::interface::Write;
-    use quorate_core::types::{ClusterId, Index};
+    use quorate_core::primitives::types::{ClusterId, Index};
+    use quorate_core::protocol::interface::Write;
 
     use super::*;
     use crate::engine::check::fixtures::*;

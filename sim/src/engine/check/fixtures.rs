@@ -4,9 +4,9 @@ use std::fmt::Debug;
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_core::internal::interface::Write;
-use quorate_core::mvcc::Store;
-use quorate_core::types::{LeaseId, MemberId, WriteNumber};
+use quorate_core::primitives::types::{LeaseId, MemberId, WriteNumber};
+use quorate_core::protocol::interface::Write;
+use quorate_core::store::mvcc::Store;
 use quorate_proto::etcdserverpb::InternalRaftRequest as Request;
 use quorate_proto::raftpb::{Entry, HardState};
 

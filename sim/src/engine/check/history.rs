@@ -13,7 +13,7 @@ use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response as Part;
 
-use quorate_core::internal::interface::Response;
+use quorate_core::protocol::interface::Response;
 
 use super::ledger::Ledger;
 use super::outcome::Checked;

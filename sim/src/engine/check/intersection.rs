@@ -4,7 +4,7 @@
 //! before a change overlaps every quorum after it. Second, a leader proposes no change until it has
 //! applied the previous one, so only adjacent configurations are ever in use at the same time.
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 use quorate_proto::raftpb::{Entry, EntryType};
 
 use super::members::Members;

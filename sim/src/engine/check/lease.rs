@@ -9,9 +9,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_core::internal::interface::Response;
-use quorate_core::mvcc::View;
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::Response;
+use quorate_core::store::mvcc::View;
 use quorate_proto::etcdserverpb as pb;
 
 use super::ledger::Ledger;
@@ -432,7 +432,7 @@ fn true_duration_ns(seconds: i64, rate: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::mvcc::Store;
+    use quorate_core::store::mvcc::Store;
 
     use super::*;
     use crate::engine::check::fixtures::*;

@@ -4,10 +4,10 @@
 
 use std::collections::BTreeSet;
 
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::Response;
-use quorate_core::mvcc::View;
-use quorate_core::types::MemberId;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::Response;
+use quorate_core::store::mvcc::View;
 use quorate_proto::etcdserverpb as pb;
 
 use super::ledger::Ledger;
@@ -115,7 +115,7 @@ pub fn check_remaining_ttl(
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::mvcc::Store;
+    use quorate_core::store::mvcc::Store;
 
     use super::*;
     use crate::engine::check::fixtures::*;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::internal::interface::Response;
+use quorate_core::protocol::interface::Response;
 use quorate_proto::raftpb::Entry;
 use quorate_proto::{decode, etcdserverpb as pb};
 

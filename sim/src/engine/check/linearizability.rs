@@ -1,8 +1,8 @@
 //! White-box linearizability checker. It can see the committed Raft log, which defines the order of
 //! operations, so it does not have to search for a valid order.
 
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::Response;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::protocol::interface::Response;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
 
@@ -104,7 +104,6 @@ pub struct Read<'a> {
 
 /// Checks a range response against the reference model. Also checks that the read is not stale: the
 /// store's revision must have been at least `floor_revision` when it served the read.
-#[doc(hidden, alias = "unstable")]
 pub fn check_range(
     facts: &mut Facts,
     property: &'static str,
@@ -135,7 +134,6 @@ pub struct ObservedRead<'a> {
 /// committed data, and must match the reference model, which `ledger` builds from the committed
 /// Raft log. `floor_revision` is the lowest revision at which the member was allowed to serve the
 /// read.
-#[doc(hidden, alias = "unstable")]
 pub fn check_read(
     facts: &mut Facts,
     property: &'static str,

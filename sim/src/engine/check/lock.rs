@@ -43,7 +43,6 @@ pub struct Locks(BTreeMap<Bytes, (u64, LockAcquisition)>);
 impl Locks {
     /// Checks that no other client held the lock when `client` acquired it. Then records `client`
     /// as the holder.
-    #[doc(hidden, alias = "unstable")]
     pub fn check_acquisition(
         &mut self,
         facts: &mut Facts,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use prost::Message as _;
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 use quorate_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType};
 
 use super::{Checked, Facts, show};

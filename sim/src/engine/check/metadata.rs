@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
-use quorate_core::internal::interface::Response;
-use quorate_core::node::Status;
-use quorate_core::types::MemberId;
+use quorate_core::machine::node::Status;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::Response;
 use quorate_proto::leasepb::Lease;
 use quorate_proto::membershippb::Attributes;
 

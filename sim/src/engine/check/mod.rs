@@ -14,7 +14,6 @@
 
 pub mod addresses;
 pub mod auth;
-#[doc(hidden, alias = "unstable")]
 pub mod client;
 pub mod commitment;
 pub mod configuration;
@@ -54,12 +53,13 @@ pub mod snapshot;
 pub mod source_hints;
 pub mod state;
 pub mod strict;
-pub(crate) mod symptoms;
+pub mod symptoms;
 pub(crate) mod timely;
 pub(crate) mod tokens;
 pub mod watch;
 
 pub use crate::properties::{PROPERTIES, Property};
+pub use outcome::Diagnosis;
 pub use outcome::{Checked, Violation};
 use symptoms::Symptom;
 

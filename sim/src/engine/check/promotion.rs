@@ -1,7 +1,7 @@
 //! Checks that a learner is promoted only after it has 90% of the leader's log, as in etcd. A voter
 //! that is further behind would count toward the quorum size without being able to help commit.
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 use super::{Checked, Facts, show};
 

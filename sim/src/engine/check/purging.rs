@@ -4,8 +4,8 @@
 //! purged from the WAL, and must contain only applied entries. The WAL must never refer to a
 //! checkpoint that is not on disk.
 
-use quorate_core::internal::interface::Write;
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::Write;
 
 use super::symptoms::Symptom;
 use super::{Checked, Facts, show};
@@ -137,8 +137,8 @@ fn check_covered(
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::internal::interface::SnapshotRecord;
-    use quorate_core::types::{Index, Term};
+    use quorate_core::primitives::types::{Index, Term};
+    use quorate_core::protocol::interface::SnapshotRecord;
     use quorate_proto::raftpb::ConfState;
 
     use super::*;

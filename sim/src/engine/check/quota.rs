@@ -5,7 +5,7 @@
 //! any code from `quorate_core`. It therefore detects wrong accounting as well as a skipped quota
 //! check.
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
 

@@ -1,8 +1,8 @@
 //! Reference model of the membership changes that are committed, but rejected when they are
 //! applied.
 
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::types::MemberId;
+use quorate_core::files::checkpoint::MemberRecord;
+use quorate_core::primitives::types::MemberId;
 use quorate_proto::raftpb::{ConfChangeType, Entry};
 
 use super::addresses::Urls;

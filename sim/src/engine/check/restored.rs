@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::internal::interface::Response;
-use quorate_core::lease;
-use quorate_core::mvcc::View;
-use quorate_core::offline::Replay;
+use quorate_core::maintenance::offline::Replay;
+use quorate_core::protocol::interface::Response;
+use quorate_core::store::lease;
+use quorate_core::store::mvcc::View;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::raftpb::Entry;

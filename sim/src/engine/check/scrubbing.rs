@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_core::checkpoint::{self, DATABASE};
-use quorate_core::disk::{Disk as _, DiskFile as _};
-use quorate_core::scrub::Scrubber;
-use quorate_core::types::MemberId;
-use quorate_core::wal;
+use quorate_core::files::checkpoint::{self, DATABASE};
+use quorate_core::files::wal;
+use quorate_core::maintenance::repair::scrub::Scrubber;
+use quorate_core::primitives::disk::{Disk as _, DiskFile as _};
+use quorate_core::primitives::types::MemberId;
 
 use super::outcome::Checked;
 use super::{Facts, show};

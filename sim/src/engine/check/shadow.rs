@@ -8,8 +8,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quorate_core::internal::interface::Write;
-use quorate_core::types::WriteNumber;
+use quorate_core::primitives::types::WriteNumber;
+use quorate_core::protocol::interface::Write;
 use quorate_proto::raftpb::{Entry, HardState};
 
 /// A complete Raft log, starting at index 1.

@@ -11,9 +11,9 @@
 
 use std::fmt::{Debug, Display};
 
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::Response;
-use quorate_core::types::MemberId;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::Response;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::raftpb::HardState;
@@ -110,7 +110,7 @@ pub(crate) fn compaction(compacted: i64) -> String {
 }
 
 /// Formats a `HashKV` result.
-pub(crate) fn hash(hash: quorate_core::mvcc::HashKv) -> String {
+pub(crate) fn hash(hash: quorate_core::store::mvcc::HashKv) -> String {
     let at = revisions((hash.hash_revision.0, hash.compact_revision.0));
     format!("hash {:08x} at {at}", hash.hash)
 }

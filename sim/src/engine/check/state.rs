@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_core::error::RequestError;
-use quorate_core::mvcc::{HashKv, Row, View};
-use quorate_core::types::{MemberId, Revision};
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::{MemberId, Revision};
+use quorate_core::store::mvcc::{HashKv, Row, View};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
@@ -189,7 +189,7 @@ impl Hashes {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::mvcc::Store;
+    use quorate_core::store::mvcc::Store;
 
     use super::*;
     use crate::engine::check::fixtures::*;

@@ -1,9 +1,9 @@
 //! Reference model of etcd's `--strict-reconfig-check`. A membership change is rejected if the
 //! started members, or the connected members, would not form a quorum after it.
 
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::MembersChange;
-use quorate_core::types::MemberId;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::MembersChange;
 
 use super::{Checked, Facts, show};
 
@@ -110,7 +110,7 @@ mod tests {
     }
 
     fn add(is_learner: bool) -> MembersChange {
-        MembersChange::Add(quorate_core::checkpoint::MemberRecord {
+        MembersChange::Add(quorate_core::files::checkpoint::MemberRecord {
             id: MemberId(9),
             is_learner,
             ..Default::default()

@@ -3,9 +3,9 @@
 
 use std::ops::RangeInclusive;
 
-use quorate_core::auth::TokenChange;
-use quorate_core::internal::interface::Response;
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::Response;
+use quorate_core::state::auth::TokenChange;
 
 use super::ledger::Ledger;
 use super::{Checked, Facts, show};

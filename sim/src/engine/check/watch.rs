@@ -69,7 +69,6 @@ impl WatchChecker {
     }
 
     /// Returns the first undelivered change that the watch is owed. `no_put` filters out puts.
-    #[doc(hidden, alias = "unstable")]
     pub fn first_missing<'a>(&'a self, ledger: &'a Ledger, no_put: bool) -> Option<&'a Change> {
         self.outstanding(ledger)
             .find(|it| !no_put || is_lasting_deletion(ledger, it))
@@ -91,7 +90,6 @@ impl WatchChecker {
     }
 
     /// Checks a watch response and advances [`Self::next`].
-    #[doc(hidden, alias = "unstable")]
     pub fn check_response(
         &mut self,
         facts: &mut Facts,
@@ -102,7 +100,6 @@ impl WatchChecker {
     }
 
     /// Like [`Self::check_response`], for a watch that may have the `NOPUT` filter.
-    #[doc(hidden, alias = "unstable")]
     pub fn check_filtered(
         &mut self,
         facts: &mut Facts,

@@ -1,7 +1,7 @@
 //! Cancels the writes of clients that give up, and checks that no member proposes them again.
 
-use quorate_core::internal::interface::Input;
-use quorate_core::types::{MemberId, Ticket};
+use quorate_core::primitives::types::{MemberId, Ticket};
+use quorate_core::protocol::interface::Input;
 use quorate_proto::raftpb::{Message, MessageType};
 
 use super::workload::call::{Call, Reply};

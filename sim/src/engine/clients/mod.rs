@@ -10,4 +10,4 @@ pub(super) mod slow_reads;
 pub(super) mod traffic;
 pub(super) mod watch_admission;
 pub(super) mod watches;
-pub(crate) mod workload;
+pub mod workload;

@@ -5,12 +5,14 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_core::apply::entry;
-use quorate_core::auth::{Identity, permit_read_txn};
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::{Input, Request, Response};
-use quorate_core::request::{self, LEASE_GRANT_BYTES, fits_quota, put_cost_bytes, txn_cost_bytes};
-use quorate_core::types::{LeaseId, MemberId, Ticket, Time};
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::{LeaseId, MemberId, Ticket, Time};
+use quorate_core::protocol::interface::{Input, Request, Response};
+use quorate_core::state::apply::entry;
+use quorate_core::state::auth::{Identity, permit_read_txn};
+use quorate_core::store::request::{
+    self, LEASE_GRANT_BYTES, fits_quota, put_cost_bytes, txn_cost_bytes,
+};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 

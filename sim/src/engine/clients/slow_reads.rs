@@ -5,10 +5,10 @@
 //! reference model's result at the moment of the request.
 
 use prost::Message as _;
-use quorate_core::error::RequestError;
-use quorate_core::mvcc::{Listing, RangeCursor, StreamedListing, View, is_in_order};
-use quorate_core::request::check_range_stream;
-use quorate_core::types::MemberId;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::store::mvcc::{Listing, RangeCursor, StreamedListing, View, is_in_order};
+use quorate_core::store::request::check_range_stream;
 use quorate_proto::etcdserverpb as pb;
 
 use super::workload::call::Call;

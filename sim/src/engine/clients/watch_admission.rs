@@ -3,10 +3,10 @@
 //! The test uses a short-lived stream on a hub that serves other watchers. Closing the stream must
 //! leave their watches, and the hub's gauges, as they were.
 
-use quorate_core::auth::{Identity, permit_watch};
-use quorate_core::error::RequestError;
-use quorate_core::types::{MemberId, Time};
-use quorate_core::watch::QUEUED_RESPONSES_MAX;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::{MemberId, Time};
+use quorate_core::state::auth::{Identity, permit_watch};
+use quorate_core::store::watch::QUEUED_RESPONSES_MAX;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 

@@ -1,9 +1,9 @@
 //! Connects simulated watch clients (watchers) to members, and delivers and checks the watch
 //! responses.
 
-use quorate_core::internal::{Offer, Pulled, ReplyBudget, WatchReply};
-use quorate_core::types::MemberId;
-use quorate_core::watch::StreamId;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::store::watch::StreamId;
+use quorate_core::store::watch::deliver::{Offer, Pulled, ReplyBudget, WatchReply};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 

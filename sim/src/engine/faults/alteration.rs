@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::error::Error;
 
 use prost::Message as _;
-use quorate_core::checkpoint::{self, DATABASE};
-use quorate_core::disk::{Disk, DiskError, DiskFile as _};
-use quorate_core::mvcc::Row;
-use quorate_core::offline::Replay;
+use quorate_core::files::checkpoint::{self, DATABASE};
+use quorate_core::maintenance::offline::Replay;
+use quorate_core::primitives::disk::{Disk, DiskError, DiskFile as _};
+use quorate_core::store::mvcc::Row;
 use quorate_proto::mvccpb::KeyValue;
 
 use crate::case::plan::Alteration;

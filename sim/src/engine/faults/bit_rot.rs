@@ -3,10 +3,10 @@
 //!
 //! Requests that need a damaged value may fail until it is repaired. Serving one fails the run.
 
-use quorate_core::internal::ValueReads;
-use quorate_core::mvcc::View;
-use quorate_core::repair::{Cause, ValueCopy, ValueQuery};
-use quorate_core::types::MemberId;
+use quorate_core::primitives::repair::{Cause, ValueCopy, ValueQuery};
+use quorate_core::primitives::types::MemberId;
+use quorate_core::store::mvcc::View;
+use quorate_core::store::request::value_reads::ValueReads;
 use quorate_proto::etcdserverpb as pb;
 
 use super::state::Faults;

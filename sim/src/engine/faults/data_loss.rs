@@ -5,10 +5,10 @@
 //! The faults therefore spare the last segment, and restore an old disk only in the one safe case:
 //! every other member has what was lost. The leader's heartbeat usually exposes that case.
 
-use quorate_core::checkpoint::DATABASE;
-use quorate_core::disk::{Disk as _, DiskFile as _};
-use quorate_core::offline::Backup;
-use quorate_core::types::MemberId;
+use quorate_core::files::checkpoint::DATABASE;
+use quorate_core::maintenance::offline::Backup;
+use quorate_core::primitives::disk::{Disk as _, DiskFile as _};
+use quorate_core::primitives::types::MemberId;
 
 use super::state::Faults;
 use crate::case::plan::Action;

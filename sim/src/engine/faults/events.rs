@@ -3,7 +3,7 @@
 //! Any coverage point can serve as an event, so a new point needs no code here. The counters that
 //! some fault waits for are read after each simulation step.
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 use super::state::{FaultStage, Faults};
 use crate::case::plan::{Target, Trigger};

@@ -14,9 +14,9 @@ mod timing;
 mod triggers;
 mod unplanned;
 
-use quorate_core::checkpoint::{self, DATABASE, Loaded};
-use quorate_core::internal::interface::{Input, MemoryPressure};
-use quorate_core::types::MemberId;
+use quorate_core::files::checkpoint::{self, DATABASE, Loaded};
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::{Input, MemoryPressure};
 
 use crate::case::plan::{Action, Alteration, Direction, Extent, RotTarget, Shape};
 use crate::engine::check::outcome::Checked;

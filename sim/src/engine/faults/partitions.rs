@@ -1,6 +1,6 @@
 //! Maps a partition to the individual links that it cuts.
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 use super::state::FaultState;
 use crate::case::plan::{Direction, Shape};

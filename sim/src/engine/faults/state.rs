@@ -1,7 +1,7 @@
 //! Tracks the state of each fault that is scheduled for a run, and chooses the member that each
 //! fault targets.
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 use crate::case::plan::{Action, Fault, Target, Trigger};
 use crate::engine::world::machine::Machines;

@@ -1,6 +1,6 @@
 //! The actions that change only the timing of a run: its latencies, its load and its randomness.
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 use super::state::Faults;
 use crate::case::plan::Action;

@@ -1,7 +1,7 @@
 //! Starts and ends the faults that are triggered by a condition on the cluster's state. The
 //! conditions are evaluated each time a member has processed its inputs.
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 use super::state::{FaultStage, Faults};
 use crate::case::plan::{Field, Subject, Term, Trigger};

@@ -1,7 +1,7 @@
 //! Faults that are chosen during the run. An application's test has no known length, so its faults
 //! cannot be planned in advance.
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 use crate::case::plan::{Action, Extent, Fault, Target, Trigger};
 use crate::engine::check::outcome::Checked;

@@ -1,6 +1,6 @@
 //! Runs the core's checks of its own invariants. `core/src/machine/node/check.rs` describes them.
 
-use quorate_core::types::Index;
+use quorate_core::primitives::types::Index;
 
 use super::{Machine, Process};
 

@@ -4,11 +4,11 @@
 //! The schedule comes from a hash of the seed, so it consumes no values from the simulator's random
 //! number streams. The jobs change only how and where a value is stored.
 
-use quorate_core::mvcc::View;
-use quorate_core::node::Node;
-use quorate_core::replica::{CacheBudget, Offloader};
-use quorate_core::types::Index;
-use quorate_core::wal;
+use quorate_core::files::wal;
+use quorate_core::machine::node::Node;
+use quorate_core::machine::replica::{CacheBudget, Offloader};
+use quorate_core::primitives::types::Index;
+use quorate_core::store::mvcc::View;
 
 use crate::runtime::disk::SimDisk;
 use crate::runtime::random::mix;

@@ -23,10 +23,10 @@ mod variation;
 
 use std::time::Duration;
 
-use quorate_core::internal::PurgeDelay;
-use quorate_core::rejoin::Joiner;
-use quorate_core::types::MemberId;
-use quorate_core::wal::{self, SegmentRequest};
+use quorate_core::files::wal::{self, SegmentRequest};
+use quorate_core::maintenance::repair::rejoin::Joiner;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::PurgeDelay;
 
 use crate::case::options::{DiskOptions, StorageOptions};
 use crate::runtime::clock::Clock;

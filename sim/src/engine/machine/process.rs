@@ -4,18 +4,18 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Deref, DerefMut, Range};
 use std::time::Duration;
 
-use quorate_core::checkpoint::Job;
-use quorate_core::disk::Disk;
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::{
+use quorate_core::files::checkpoint::Job;
+use quorate_core::files::wal::Purge;
+use quorate_core::machine::node::{Node, ProposalBatcher};
+use quorate_core::machine::replica::{Replica, Work};
+use quorate_core::primitives::disk::Disk;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::{MemberId, Ticket, Time};
+use quorate_core::protocol::interface::{
     InFlight, Input, Output, RequestIds, Response, StopReason,
 };
-use quorate_core::lease;
-use quorate_core::node::{Node, ProposalBatcher};
-use quorate_core::replica::{Replica, Work};
-use quorate_core::types::{MemberId, Ticket, Time};
-use quorate_core::wal::Purge;
-use quorate_core::watch::Hub;
+use quorate_core::store::lease;
+use quorate_core::store::watch::Hub;
 use quorate_proto::raftpb::Message;
 
 use super::eviction::Eviction;

@@ -1,14 +1,13 @@
 //! The startup of a member that runs with `--auto-rejoin`. A member without usable data runs a
 //! [`Joiner`] in place of a node, and the host carries its requests.
 
-use quorate_core::checkpoint::{self, DATABASE, MemberRecord};
-use quorate_core::disk::{Disk as _, DiskError};
-use quorate_core::internal::interface::Config;
-use quorate_core::lifecycle::may_delete_old_files;
-use quorate_core::rejoin::{self, Joiner, Journal, Step};
-use quorate_core::repair::{Cause, PeerState};
-use quorate_core::replica::OpenError;
-use quorate_core::replica::Opened;
+use quorate_core::files::checkpoint::{self, DATABASE, MemberRecord};
+use quorate_core::machine::replica::{OpenError, Opened};
+use quorate_core::maintenance::lifecycle::may_delete_old_files;
+use quorate_core::maintenance::repair::rejoin::{self, Joiner, Journal, Step};
+use quorate_core::primitives::disk::{Disk as _, DiskError};
+use quorate_core::primitives::repair::{Cause, PeerState};
+use quorate_core::protocol::interface::Config;
 
 use super::{Machine, StartupState};
 use crate::runtime::random::mix;

@@ -3,12 +3,12 @@
 //! The scrubber runs during node steps. It therefore adds no events and consumes no random values,
 //! and a run without damage is the same with or without it.
 
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::{InFlight, Input};
-use quorate_core::node::Node;
-use quorate_core::repair::{FileDamage, ValueCopy, ValueId, ValueQuery};
-use quorate_core::scrub::Scrubber;
-use quorate_core::types::{MemberId, Time};
+use quorate_core::machine::node::Node;
+use quorate_core::maintenance::repair::scrub::Scrubber;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::repair::{FileDamage, ValueCopy, ValueId, ValueQuery};
+use quorate_core::primitives::types::{MemberId, Time};
+use quorate_core::protocol::interface::{InFlight, Input};
 
 use super::{Machine, Process};
 use crate::runtime::disk::SimDisk;

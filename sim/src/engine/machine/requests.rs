@@ -1,9 +1,9 @@
 //! The requests that a member's own background tasks make, such as its backup writer.
 
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::{Input, Request, Response};
-use quorate_core::replica::Work;
-use quorate_core::types::{Index, Ticket};
+use quorate_core::machine::replica::Work;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::{Index, Ticket};
+use quorate_core::protocol::interface::{Input, Request, Response};
 use quorate_proto::raftpb::Entry;
 
 use super::Machine;

@@ -2,13 +2,13 @@
 //! checkpoint, and only then passes the Raft message to its node.
 
 use bytes::Bytes;
-use quorate_core::checkpoint::SnapshotFileWriter;
-use quorate_core::disk::DiskError;
-use quorate_core::internal::V2Policy;
-use quorate_core::internal::interface::Input;
-use quorate_core::node::RecoverError;
-use quorate_core::replica;
-use quorate_core::types::{Index, MemberId};
+use quorate_core::files::checkpoint::SnapshotFileWriter;
+use quorate_core::machine::node::RecoverError;
+use quorate_core::machine::replica;
+use quorate_core::primitives::disk::DiskError;
+use quorate_core::primitives::types::{Index, MemberId};
+use quorate_core::protocol::interface::Input;
+use quorate_core::state::apply::v2_data::V2Policy;
 use quorate_proto::raftpb::Message;
 
 use super::Machine;

@@ -3,11 +3,11 @@
 //! The disk is measured during node steps, so measuring adds no events and consumes no random
 //! values.
 
-use quorate_core::internal::interface::{Input, MemoryPressure, SpaceCommand};
-use quorate_core::internal::{DiskSpace, SpaceMonitor};
-use quorate_core::replica::Work;
-use quorate_core::types::Time;
-use quorate_core::wal::{self, WalError};
+use quorate_core::files::wal::{self, WalError};
+use quorate_core::machine::replica::Work;
+use quorate_core::maintenance::space::SpaceMonitor;
+use quorate_core::primitives::types::Time;
+use quorate_core::protocol::interface::{DiskSpace, Input, MemoryPressure, SpaceCommand};
 
 use super::{Machine, Task};
 use crate::runtime::disk::SimDisk;

@@ -3,16 +3,18 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use quorate_core::checkpoint::{self, MemberRecord};
-use quorate_core::internal::interface::{Config, InFlight, RequestIds, Write};
-use quorate_core::internal::{SpaceMonitor, V2Policy, open_with};
-use quorate_core::lease;
-use quorate_core::node::{LogContents, Node, Recovered};
-use quorate_core::replica::OpenError;
-use quorate_core::replica::{self, Opened, PreloadedCheckpoint, Replica, Work};
-use quorate_core::types::MemberId;
-use quorate_core::wal::{Metadata, WalError};
-use quorate_core::watch::{Hub, HubConfig};
+use quorate_core::files::checkpoint::{self, MemberRecord};
+use quorate_core::files::wal::{Metadata, WalError};
+use quorate_core::machine::node::{LogContents, Node, Recovered};
+use quorate_core::machine::replica::{
+    self, OpenError, Opened, PreloadedCheckpoint, Replica, Work, open_with,
+};
+use quorate_core::maintenance::space::SpaceMonitor;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::{Config, InFlight, RequestIds, Write};
+use quorate_core::state::apply::v2_data::V2Policy;
+use quorate_core::store::lease;
+use quorate_core::store::watch::{Hub, HubConfig};
 
 use super::Machine;
 use super::eviction::Eviction;

@@ -3,15 +3,15 @@
 //! A *node step* mirrors one iteration of the server's consensus thread. The host calls
 //! [`Machine::step`], then [`Machine::execute`] for each output, then [`Machine::finish_step`].
 
-use quorate_core::corruption::Finding;
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::{Input, Output, Peer, Response, StopReason};
-use quorate_core::node::{ETCD_VERSION, Node, ProposalBatcher};
-use quorate_core::repair::PeerState;
-use quorate_core::replica::Work;
-use quorate_core::types::{MemberId, Revision, Ticket, Time};
-use quorate_core::wal::WalError;
-use quorate_core::watch::StreamId;
+use quorate_core::decisions::corruption::Finding;
+use quorate_core::files::wal::WalError;
+use quorate_core::machine::node::{ETCD_VERSION, Node, ProposalBatcher};
+use quorate_core::machine::replica::Work;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::repair::PeerState;
+use quorate_core::primitives::types::{MemberId, Revision, Ticket, Time};
+use quorate_core::protocol::interface::{Input, Output, Peer, Response, StopReason};
+use quorate_core::store::watch::StreamId;
 use quorate_proto::raftpb::Message;
 
 use super::process::Process;

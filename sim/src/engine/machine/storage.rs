@@ -4,15 +4,14 @@
 //! reports completion. The machine can lose power between or during any of these tasks, so the host
 //! must check `SimDisk::is_powered_off` after each.
 
-use quorate_core::checkpoint::Job;
-use quorate_core::disk::Disk as _;
-use quorate_core::internal::interface::Input;
-use quorate_core::internal::run_repairing_checkpoint;
-use quorate_core::mvcc::View;
-use quorate_core::repair::ValueId;
-use quorate_core::replica::Work;
-use quorate_core::types::{Index, MemberId};
-use quorate_core::wal::{Purge, SegmentRequest, WalError};
+use quorate_core::files::checkpoint::Job;
+use quorate_core::files::wal::{Purge, SegmentRequest, WalError};
+use quorate_core::machine::replica::{Work, run_repairing_checkpoint};
+use quorate_core::primitives::disk::Disk as _;
+use quorate_core::primitives::repair::ValueId;
+use quorate_core::primitives::types::{Index, MemberId};
+use quorate_core::protocol::interface::Input;
+use quorate_core::store::mvcc::View;
 use quorate_proto::raftpb::Message;
 
 use super::{Machine, Task};

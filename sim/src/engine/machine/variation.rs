@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_core::internal::PurgeDelay;
-use quorate_core::node::ProposalBatcher;
+use quorate_core::machine::node::ProposalBatcher;
+use quorate_core::protocol::interface::PurgeDelay;
 
 use crate::runtime::random::Stream;
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_core::error::RequestError;
-use quorate_core::policy::CompactionSchedule;
-use quorate_core::types::{MemberId, Time};
+use quorate_core::decisions::policy::CompactionSchedule;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::{MemberId, Time};
 
 use crate::case::load::Work;
 use crate::engine::check::outcome::Checked;

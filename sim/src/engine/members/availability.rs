@@ -1,9 +1,9 @@
 //! Drives the core's adaptive availability: reports dead peers as the transport would, delays
 //! forwarded proposals, and counts the members' adaptive actions.
 
-use quorate_core::internal::interface::Input;
-use quorate_core::policy::{Decision, Step};
-use quorate_core::types::MemberId;
+use quorate_core::decisions::policy::{Decision, Step};
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::Input;
 use quorate_proto::raftpb::Message;
 
 use crate::engine::check::client::{Condition, Scope};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_core::types::{MemberId, Ticket, Time};
+use quorate_core::primitives::types::{MemberId, Ticket, Time};
 
 use crate::engine::check::outcome::Checked;
 use crate::engine::check::show;

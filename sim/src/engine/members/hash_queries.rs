@@ -10,13 +10,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::corruption::{
+use quorate_core::decisions::corruption::{
     MemberHash, PeerHash, PeerHashError, compare_at_start, find_divergence,
 };
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::{GatheredHashes, Input};
-use quorate_core::mvcc::View;
-use quorate_core::types::{MemberId, Revision};
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::{MemberId, Revision};
+use quorate_core::protocol::interface::{GatheredHashes, Input};
+use quorate_core::store::mvcc::View;
 
 use crate::engine::check::outcome::Checked;
 use crate::engine::check::show;

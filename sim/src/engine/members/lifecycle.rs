@@ -1,9 +1,9 @@
 //! The lifecycle of a member's process: startup, recovery, crashes, power loss and pauses.
 
-use quorate_core::apply::RecoverError;
-use quorate_core::node::LogContents;
-use quorate_core::replica::OpenError;
-use quorate_core::types::MemberId;
+use quorate_core::machine::node::LogContents;
+use quorate_core::machine::replica::OpenError;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::state::apply::RecoverError;
 
 use super::volumes::lacked_space;
 use super::{auto_compaction, availability};

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::{Input, MembersChange};
-use quorate_core::node::Node;
-use quorate_core::types::{MemberId, Time};
+use quorate_core::machine::node::Node;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::{MemberId, Time};
+use quorate_core::protocol::interface::{Input, MembersChange};
 
 use crate::engine::check::strict::{self, Voter};
 use crate::engine::world::machine::Machines;

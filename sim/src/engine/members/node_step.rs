@@ -1,11 +1,11 @@
 //! Runs the steps of a member's node, checks their results, and carries its messages over the
 //! network.
 
-use quorate_core::availability::Extension;
-use quorate_core::checkpoint::DATABASE;
-use quorate_core::internal::interface::{Input, Output, SpaceCommand, StopReason};
-use quorate_core::policy::Step;
-use quorate_core::types::MemberId;
+use quorate_core::decisions::availability::Extension;
+use quorate_core::decisions::policy::Step;
+use quorate_core::files::checkpoint::DATABASE;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::{Input, Output, SpaceCommand, StopReason};
 use quorate_proto::raftpb::Message;
 
 use super::batching;

@@ -13,13 +13,13 @@
 //! If the member's process exits during the download, the client receives nothing.
 
 use bytes::Bytes;
-use quorate_core::checkpoint::{
+use quorate_core::files::checkpoint::{
     self, CheckpointError, Contents, DATABASE, SharedJob, StreamHeader,
 };
-use quorate_core::disk::Disk as _;
-use quorate_core::internal::interface::Input;
-use quorate_core::replica::Work;
-use quorate_core::types::{Index, MemberId, Revision, Term};
+use quorate_core::machine::replica::Work;
+use quorate_core::primitives::disk::Disk as _;
+use quorate_core::primitives::types::{Index, MemberId, Revision, Term};
+use quorate_core::protocol::interface::Input;
 use quorate_proto::raftpb::Message;
 
 use crate::engine::check::outcome::{Checked, violation};

@@ -1,10 +1,10 @@
 //! Runs the tasks of a member's disk threads, checks their results, and handles disk failures.
 
-use quorate_core::checkpoint;
-use quorate_core::disk::DiskErrorKind;
-use quorate_core::internal::interface::Input;
-use quorate_core::types::MemberId;
-use quorate_core::wal::{SegmentRequest, WalError};
+use quorate_core::files::checkpoint;
+use quorate_core::files::wal::{SegmentRequest, WalError};
+use quorate_core::primitives::disk::DiskErrorKind;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::Input;
 
 use super::volumes::lacked_space;
 use crate::engine::check::outcome::{Checked, violation};

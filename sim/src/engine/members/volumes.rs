@@ -4,10 +4,11 @@
 //! `small-disks`, the workload fills the volumes, and the operator must free space. The sizes come
 //! from the documented limits, and never from the node's own plan.
 
-use quorate_core::internal::interface::MemoryPressure;
-use quorate_core::internal::{Shortage, SpaceState};
-use quorate_core::mvcc::Store;
-use quorate_core::types::MemberId;
+use quorate_core::machine::node::space::Shortage;
+use quorate_core::machine::node::space::plan::SpaceState;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::MemoryPressure;
+use quorate_core::store::mvcc::Store;
 
 use crate::case::plan::Action;
 use crate::engine::check::client::Condition;

@@ -7,10 +7,10 @@
 //! Machines follow the committed membership, whether the operator or a leader's policy changed it.
 //! A new member starts soon after it is added. A removed member keeps running for a random time.
 
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::internal::interface::MembersChange;
-use quorate_core::member::member_id;
-use quorate_core::types::MemberId;
+use quorate_core::files::checkpoint::MemberRecord;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::MembersChange;
+use quorate_core::state::member::member_id;
 
 use super::Operator;
 use crate::case::plan::VOTERS_MAX;

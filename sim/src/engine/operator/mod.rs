@@ -9,9 +9,9 @@ mod membership;
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use quorate_core::internal::Shortage;
-use quorate_core::internal::interface::MembersChange;
-use quorate_core::types::MemberId;
+use quorate_core::machine::node::space::Shortage;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::MembersChange;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 

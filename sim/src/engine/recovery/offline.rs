@@ -3,14 +3,14 @@
 //! power loss at a random disk operation.
 
 use bytes::Bytes;
-use quorate_core::checkpoint::{DATABASE, Job, SharedJob};
-use quorate_core::disk::Disk as _;
-use quorate_core::lease;
-use quorate_core::offline::{
+use quorate_core::files::checkpoint::{DATABASE, Job, SharedJob};
+use quorate_core::files::wal;
+use quorate_core::machine::replica::{self, Opened};
+use quorate_core::maintenance::offline::{
     self, Backup, OfflineError, Replay, RestoreObserver, RestorePlan, Survivor,
 };
-use quorate_core::replica::{self, Opened};
-use quorate_core::wal;
+use quorate_core::primitives::disk::Disk as _;
+use quorate_core::store::lease;
 
 use crate::engine::check::outcome::{Checked, OrViolation, violation};
 use crate::engine::check::rejected_changes::LEARNERS_MAX;

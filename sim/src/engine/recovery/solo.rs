@@ -4,9 +4,9 @@
 use std::error::Error;
 
 use prost::Message as _;
-use quorate_core::internal::interface::{Input, Peer, Request};
-use quorate_core::node::{ETCD_VERSION, Node, Status};
-use quorate_core::types::Ticket;
+use quorate_core::machine::node::{ETCD_VERSION, Node, Status};
+use quorate_core::primitives::types::Ticket;
+use quorate_core::protocol::interface::{Input, Peer, Request};
 use quorate_proto::etcdserverpb as pb;
 
 use crate::engine::clients::workload::call::Reply;

@@ -3,9 +3,9 @@
 //! Starting or ending a process affects clients, watchers and checkers alike, and a request passes
 //! through all of them, so no component does either by itself.
 
-use quorate_core::internal::interface::{Input, Request};
-use quorate_core::repair::Cause;
-use quorate_core::types::MemberId;
+use quorate_core::primitives::repair::Cause;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::{Input, Request};
 
 use super::World;
 use super::event::Event;

@@ -1,7 +1,7 @@
 //! The parts of a run that all components share.
 
-use quorate_core::internal::interface::{Input, Request};
-use quorate_core::types::{MemberId, Time};
+use quorate_core::primitives::types::{MemberId, Time};
+use quorate_core::protocol::interface::{Input, Request};
 
 use super::event::{Event, ProcessEvent};
 use super::machine::{Machine, Machines};

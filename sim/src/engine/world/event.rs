@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 use super::machine::Machines;
 use crate::engine::clients::slow_reads::SlowRead;

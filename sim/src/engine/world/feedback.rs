@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::availability::Condition;
-use quorate_core::types::MemberId;
+use quorate_core::decisions::availability::Condition;
+use quorate_core::primitives::types::MemberId;
 
 use super::Context;
 use crate::engine::check::liveness::majority::Majority;

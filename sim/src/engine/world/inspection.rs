@@ -1,10 +1,9 @@
 //! Gives failure analysis access to the members and the reference model during a replay. Nothing
 //! here changes the course of the run.
 
-use quorate_core::checkpoint::{self, Contents, DATABASE};
-use quorate_core::internal::PhaseStart;
-use quorate_core::node::Node;
-use quorate_core::types::MemberId;
+use quorate_core::files::checkpoint::{self, Contents, DATABASE};
+use quorate_core::machine::node::{Node, PhaseStart};
+use quorate_core::primitives::types::MemberId;
 
 use super::World;
 use super::event::Event;

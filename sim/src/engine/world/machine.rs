@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_core::auth::Identity;
-use quorate_core::availability::Availability;
-use quorate_core::error::RequestError;
-use quorate_core::internal::SpaceStatus;
-use quorate_core::internal::interface::{Input, MembersChange, Output, Request};
-use quorate_core::node::Node;
-use quorate_core::repair::is_rejoining_voter;
-use quorate_core::types::{Index, MemberId, Revision, Ticket, Time};
-use quorate_core::watch::StreamId;
+use quorate_core::decisions::availability::Availability;
+use quorate_core::machine::node::Node;
+use quorate_core::machine::node::space::SpaceStatus;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::repair::is_rejoining_voter;
+use quorate_core::primitives::types::{Index, MemberId, Revision, Ticket, Time};
+use quorate_core::protocol::interface::{Input, MembersChange, Output, Request};
+use quorate_core::state::auth::Identity;
+use quorate_core::store::watch::StreamId;
 use quorate_proto::etcdserverpb as pb;
 
 use super::event::ProcessEvent;

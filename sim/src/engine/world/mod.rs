@@ -29,8 +29,8 @@ pub(super) mod trace_event;
 
 use std::collections::BTreeMap;
 
-use quorate_core::policy::Policies;
-use quorate_core::types::MemberId;
+use quorate_core::decisions::policy::Policies;
+use quorate_core::primitives::types::MemberId;
 use quorate_sim_search::Heartbeat;
 
 use crate::case::options::Options;

@@ -5,9 +5,9 @@
 //! - The [`Record`] is a structured history for reports and the debugger. It exists only if
 //!   recording is enabled.
 
-use quorate_core::error::{Code, RequestError};
-use quorate_core::internal::interface::Write;
-use quorate_core::types::{MemberId, Ticket};
+use quorate_core::primitives::error::{Code, RequestError};
+use quorate_core::primitives::types::{MemberId, Ticket};
+use quorate_core::protocol::interface::Write;
 use quorate_proto::raftpb::Message;
 
 use super::World;

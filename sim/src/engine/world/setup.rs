@@ -3,14 +3,16 @@
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::internal::interface::{Config, PurgeDelay, ROWS_PER_FLUSH, RequestIds};
-use quorate_core::member::cluster_id;
-use quorate_core::mvcc::Store;
-use quorate_core::offline::RestorePlan;
-use quorate_core::policy::Policies;
-use quorate_core::types::{ClusterId, MemberId};
-use quorate_core::{lease, sizes, wal};
+use quorate_core::decisions::policy::Policies;
+use quorate_core::files::checkpoint::MemberRecord;
+use quorate_core::files::wal;
+use quorate_core::maintenance::offline::RestorePlan;
+use quorate_core::primitives::sizes;
+use quorate_core::primitives::types::{ClusterId, MemberId};
+use quorate_core::protocol::interface::{Config, PurgeDelay, ROWS_PER_FLUSH, RequestIds};
+use quorate_core::state::member::cluster_id;
+use quorate_core::store::lease;
+use quorate_core::store::mvcc::Store;
 
 use super::machine::Machine;
 use crate::case::options::Options;
@@ -246,5 +248,5 @@ impl Setup {
 
 /// Returns the interval of periodic watch progress notifications.
 pub(crate) fn progress_interval(options: &Options) -> Duration {
-    (options.tick * 20).max(quorate_core::watch::PROGRESS_INTERVAL_MIN)
+    (options.tick * 20).max(quorate_core::store::watch::PROGRESS_INTERVAL_MIN)
 }

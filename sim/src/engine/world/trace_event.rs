@@ -3,12 +3,12 @@
 //! The first word identifies the kind of event. Changing any word changes the hash of every run.
 
 use prost::Message as _;
-use quorate_core::availability::Extension;
-use quorate_core::corruption::Finding;
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::{Response, Write};
-use quorate_core::mvcc::HashKv;
-use quorate_core::types::{MemberId, Ticket};
+use quorate_core::decisions::availability::Extension;
+use quorate_core::decisions::corruption::Finding;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::{MemberId, Ticket};
+use quorate_core::protocol::interface::{Response, Write};
+use quorate_core::store::mvcc::HashKv;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;
 

@@ -1,7 +1,7 @@
 //! Alarms in the reference model: tracks the active alarms and rejects the requests that they
 //! block.
 
-use quorate_core::error::RequestError;
+use quorate_core::primitives::error::RequestError;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::request_op::Request;

@@ -18,8 +18,8 @@ mod write;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::Response;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::protocol::interface::Response;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::raftpb::{Entry, EntryType};
 use quorate_proto::{decode, etcdserverpb as pb};

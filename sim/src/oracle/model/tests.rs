@@ -1,7 +1,7 @@
 //! Tests the reference model against etcd's documented behavior for revisions, transactions,
 //! compaction and leases.
 
-use quorate_core::internal::interface::Response;
+use quorate_core::protocol::interface::Response;
 use quorate_proto::etcdserverpb::compare::CompareResult;
 use quorate_proto::etcdserverpb::response_op::Response::ResponseRange;
 

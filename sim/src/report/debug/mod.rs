@@ -11,7 +11,7 @@ mod show;
 #[cfg(test)]
 mod tests;
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 use crate::case::options::Case;
 use crate::engine::run::{SeedReport, run_at_most};
@@ -71,7 +71,6 @@ impl Session {
 
     /// Like [`Self::start`], for a seed of `scenario`, whose bounds also apply. If the seed misses
     /// one, the session starts at the end of the longest write outage.
-    #[doc(hidden, alias = "unstable")]
     pub fn start_scenario(scenario: &Scenario, seed: u64) -> Self {
         Self::start_with(scenario.sample(seed), scenario.bounds.clone())
     }

@@ -1,6 +1,6 @@
 //! Formats events, members, keys, leases and watchers as text for the debugger.
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 use crate::runtime::record::history::MemberState;
 use crate::runtime::record::summary::truncate;

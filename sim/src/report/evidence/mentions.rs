@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 /// The identifiers that a violation's message mentions.
 #[derive(Debug, Default)]

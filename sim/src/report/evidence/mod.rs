@@ -9,7 +9,7 @@ mod mentions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 use quorate_proto::raftpb::MessageType;
 
 use crate::engine::check::symptoms::Symptom;

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 use serde_json::{Value, json};
 
 use crate::runtime::record::notes::Note;

@@ -33,7 +33,6 @@ macro_rules! actions {
     )+) => {
         /// Expands to a pattern that matches the actions that only the core simulator implements.
         /// `Action` must be in scope.
-        #[doc(hidden, alias = "unstable")]
         #[macro_export]
         macro_rules! __engine_only {
             () => { $(Action::$variant { .. })|+ };

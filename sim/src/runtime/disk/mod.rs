@@ -32,7 +32,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use quorate_core::disk::{self, Disk, DiskError, DiskErrorKind, DiskFile};
+use quorate_core::primitives::disk::{self, Disk, DiskError, DiskErrorKind, DiskFile};
 
 use self::content::{Content, WriteFault};
 use self::directories::{Inode, Tree};
@@ -311,7 +311,6 @@ impl SimDisk {
     }
 
     /// Returns a copy of this disk as a power loss would leave it, including all corrupted sectors.
-    #[doc(hidden)]
     pub fn copy_after_power_loss(&self) -> Self {
         let state = self.state.borrow();
         let copy = Self::new(state.stream.clone(), DiskFaults::default());

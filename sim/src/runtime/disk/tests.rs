@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_core::disk::{Disk as _, DiskErrorKind, DiskFile as _};
+use quorate_core::primitives::disk::{Disk as _, DiskErrorKind, DiskFile as _};
 
 use super::*;
 use crate::runtime::random::Purpose;

@@ -1,7 +1,7 @@
 //! The size of a simulated disk.
 
-use quorate_core::checkpoint;
-use quorate_core::disk::{DiskError, DiskErrorKind};
+use quorate_core::files::checkpoint;
+use quorate_core::primitives::disk::{DiskError, DiskErrorKind};
 
 use super::{Operation, SimDisk};
 

@@ -26,8 +26,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_core::availability::Extension;
-use quorate_core::types::MemberId;
+use quorate_core::decisions::availability::Extension;
+use quorate_core::primitives::types::MemberId;
 use quorate_proto::raftpb::{Message, MessageType};
 
 use crate::runtime::random::{Purpose, Stream};

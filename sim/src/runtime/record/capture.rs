@@ -1,9 +1,9 @@
 //! Converts Raft messages, WAL writes and store contents to their recorded form, for the debugger
 //! and for failure reports. All simulators share these helpers.
 
-use quorate_core::internal::interface;
-use quorate_core::node::Node;
-use quorate_core::types::MemberId;
+use quorate_core::machine::node::Node;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface;
 use quorate_proto::etcdserverpb::{RangeRequest, WatchResponse};
 use quorate_proto::raftpb::{self, MessageType};
 

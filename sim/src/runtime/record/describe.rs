@@ -1,6 +1,6 @@
 //! Formats recorded events as human-readable text.
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 use quorate_proto::raftpb::MessageType;
 use quorate_sim_search::Details;
 
@@ -210,7 +210,7 @@ impl Record {
             MessageType::MsgHeartbeat => format!("heartbeat, term {term}, commit index {commit}"),
             MessageType::MsgHeartbeatResp => format!("heartbeat response, term {term}"),
             MessageType::MsgSnap => format!("snapshot at index {index}, term {term}"),
-            // These three are the extensions in `quorate_core::availability`.
+            // These three are the extensions in `quorate_core::decisions::availability`.
             MessageType::MsgBeat if message.log_term == 0 => "health report".to_owned(),
             MessageType::MsgBeat => format!("receipt for unsynced entries up to index {index}"),
             MessageType::MsgProp if message.log_term != 0 => {

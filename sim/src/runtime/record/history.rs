@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 use quorate_proto::mvccpb::KeyValue;
 
 use super::EventIndex;

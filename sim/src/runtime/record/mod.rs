@@ -18,7 +18,7 @@ pub(crate) mod affected;
 mod capture;
 mod describe;
 pub mod history;
-pub(crate) mod notes;
+pub mod notes;
 pub(crate) mod outage;
 pub mod path;
 mod simplify;
@@ -28,7 +28,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 use quorate_proto::raftpb::MessageType;
 
 use crate::oracle::history::History;

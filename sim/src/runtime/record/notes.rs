@@ -1,6 +1,6 @@
 //! Events that consist of a kind and at most one number, such as restarts and checkpoints.
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 use super::EventKind;
 use crate::runtime::initial_members::name;

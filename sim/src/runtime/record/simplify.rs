@@ -114,7 +114,7 @@ fn with_short_values(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::types::MemberId;
+    use quorate_core::primitives::types::MemberId;
 
     use super::*;
 

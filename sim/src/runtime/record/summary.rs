@@ -6,7 +6,7 @@
 use std::fmt;
 
 use prost::Message as _;
-use quorate_core::internal::interface::Response;
+use quorate_core::protocol::interface::Response;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::compare::{CompareResult, TargetUnion};

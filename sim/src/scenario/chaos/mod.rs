@@ -108,7 +108,6 @@ impl Script {
 
     /// Returns the name and the repeat of each of [`Self::faults`], followed by the faults that
     /// `seed` may have left out.
-    #[doc(hidden, alias = "unstable")]
     pub fn fault_names(&self, seed: u64) -> Vec<(String, i64)> {
         let (mut planned, mut all) = (Vec::new(), Vec::new());
         for (number, spec) in (1..).zip(&self.faults) {

@@ -13,7 +13,7 @@
 
 use std::fmt;
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 use super::damage::{Damage, Part, panic_site};
 use super::origin::{self, Located, Origin};

@@ -1,7 +1,7 @@
 //! Finds the part of a member's state that differs from the reference model.
 
-use quorate_core::node::Node;
-use quorate_core::types::{LeaseId, MemberId};
+use quorate_core::machine::node::Node;
+use quorate_core::primitives::types::{LeaseId, MemberId};
 
 use super::tables::{Table, Tables};
 use crate::engine::check::ledger::Ledger;

@@ -42,7 +42,6 @@ pub struct Headline {
 impl Headline {
     /// Creates the summary of a failure whose root cause has not been analyzed. `record` supplies
     /// the member names and the injected faults.
-    #[doc(hidden, alias = "unstable")]
     pub fn new(failure: &Failure, record: &Record, command: impl Into<String>) -> Self {
         let anomaly = match failure.property() {
             Some(property) => format!("{} ({})", failure.anomaly(), property.id()),

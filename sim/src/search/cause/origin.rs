@@ -13,7 +13,7 @@
 
 use std::rc::Rc;
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 use super::damage::Damage;
 use crate::case::options::Case;

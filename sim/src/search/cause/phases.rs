@@ -7,11 +7,10 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use quorate_core::error::RequestError;
-use quorate_core::internal::PhaseStart;
-use quorate_core::internal::interface::Output;
-use quorate_core::node::{Node, Phase};
-use quorate_core::types::MemberId;
+use quorate_core::machine::node::{Node, Phase, PhaseStart};
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::Output;
 use quorate_proto::raftpb::{Entry, EntryType};
 use quorate_proto::{decode, etcdserverpb as pb};
 

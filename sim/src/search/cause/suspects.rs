@@ -1,6 +1,6 @@
 //! Maps an observation from a replay to a phase, and to the modules that run in that phase.
 
-use quorate_core::node::Phase;
+use quorate_core::machine::node::Phase;
 
 use super::damage::{Damage, Part, panic_site};
 use super::phases::{AppliedEntry, EntryKind, ObservedPhase, Rejection};

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
-use quorate_core::checkpoint::Contents;
-use quorate_core::internal::interface::Response;
-use quorate_core::node::Node;
-use quorate_core::types::MemberId;
+use quorate_core::files::checkpoint::Contents;
+use quorate_core::machine::node::Node;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::Response;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::leasepb::Lease;
 use quorate_proto::{decode, etcdserverpb as pb};

@@ -4,7 +4,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use quorate_core::policy::Policies;
+use quorate_core::decisions::policy::Policies;
 use quorate_sim_search::chunks;
 
 use super::Failing;

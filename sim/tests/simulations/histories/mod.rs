@@ -5,8 +5,8 @@ mod workload;
 
 use std::time::Instant;
 
-use quorate_sim::history::{History, HistoryError, Operation, STEPS_MAX, StepResult};
-use quorate_sim::random::{Purpose, Stream};
+use quorate_sim::oracle::history::{History, HistoryError, Operation, STEPS_MAX, StepResult};
+use quorate_sim::runtime::random::{Purpose, Stream};
 
 use workload::Workload;
 

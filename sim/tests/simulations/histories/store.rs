@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_sim::history::{
+use quorate_sim::oracle::history::{
     Compare, CompareCondition, History, KeyValue, Keys, Operation, OperationResponse, Step,
     StepResult,
 };

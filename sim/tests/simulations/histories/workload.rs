@@ -1,9 +1,9 @@
 //! Generates linearizable histories of concurrent clients, in which some responses are lost.
 
-use quorate_sim::history::{
+use quorate_sim::oracle::history::{
     Compare, CompareCondition, History, Keys, Operation, OperationResponse, Step,
 };
-use quorate_sim::random::{Purpose, Stream};
+use quorate_sim::runtime::random::{Purpose, Stream};
 
 use super::store::{Store, is_write};
 

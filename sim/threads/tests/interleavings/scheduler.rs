@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorate_core::sync::{RwLock, Yield};
+use quorate_core::primitives::sync::{RwLock, Yield};
 use quorate_core::testing::Random;
 use quorate_sim_threads::scheduler::{
     Factor, Outcome, Plan, exercises, fail, now, run, sleep, spawn, yield_now,

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::process::Command;
 
-use quorate_sim::check::PROPERTIES;
+use quorate_sim::engine::check::PROPERTIES;
 use quorate_testkit::reference::Page;
 use quorate_testkit::{Process, quorate};
 

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use quorate_net::client::{Client, ClientError};
-use quorate_proto::internal::errors;
+use quorate_proto::errors;
 use tonic::Code;
 
 use super::deletions::Deletions;

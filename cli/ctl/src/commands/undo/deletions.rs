@@ -6,7 +6,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use quorate_etcd_cli::internal::KeyFilter;
+use quorate_etcd_cli::keys::KeyFilter;
 use quorate_net::client::Client;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;

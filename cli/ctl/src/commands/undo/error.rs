@@ -4,10 +4,10 @@ use std::io;
 
 use bytes::Bytes;
 use quorate_etcd_cli::go::os_error;
-use quorate_etcd_cli::internal::escape_for_terminal;
+use quorate_etcd_cli::keys::escape_for_terminal;
 use quorate_etcd_cli::table::size;
 use quorate_net::client::ClientError;
-use quorate_proto::internal::errors;
+use quorate_proto::errors;
 
 use super::plan::{Action, Source};
 use super::space::Budget;

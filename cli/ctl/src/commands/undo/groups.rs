@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use quorate_etcd_cli::internal::escape_for_terminal;
+use quorate_etcd_cli::keys::escape_for_terminal;
 
 use super::error::UndoError;
 use super::spool::Spool;

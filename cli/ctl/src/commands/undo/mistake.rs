@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_etcd_cli::internal::KeyFilter;
+use quorate_etcd_cli::keys::KeyFilter;
 use quorate_proto::mvccpb::event::EventType;
 
 use super::error::UndoError;

@@ -33,7 +33,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 
 use clap::Args;
-use quorate_etcd_cli::internal::KeyFilter;
+use quorate_etcd_cli::keys::KeyFilter;
 use quorate_net::client::Client;
 use quorate_proto::etcdserverpb::ResponseHeader;
 use tokio::io::{AsyncBufReadExt as _, BufReader};

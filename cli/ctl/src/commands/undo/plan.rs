@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use prost::{Enumeration, Message};
-use quorate_etcd_cli::internal::KeyFilter;
+use quorate_etcd_cli::keys::KeyFilter;
 use quorate_proto::mvccpb::KeyValue;
 use serde::Serialize;
 

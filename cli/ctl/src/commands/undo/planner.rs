@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use clap::Args;
-use quorate_etcd_cli::internal::{KeyFilter, escape_for_terminal};
+use quorate_etcd_cli::keys::{KeyFilter, escape_for_terminal};
 use quorate_net::client::Client;
 use quorate_proto::mvccpb::KeyValue;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use quorate_etcd_cli::internal::escape_for_terminal;
+use quorate_etcd_cli::keys::escape_for_terminal;
 use serde::Serialize;
 
 use super::error::UndoError;

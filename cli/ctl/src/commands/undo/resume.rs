@@ -1,7 +1,7 @@
 //! Compares a saved plan with the cluster. A key keeps its action, or is skipped; none is added.
 
 use futures_util::future::try_join_all;
-use quorate_etcd_cli::internal::KeyFilter;
+use quorate_etcd_cli::keys::KeyFilter;
 use quorate_net::client::Client;
 use quorate_proto::etcdserverpb::ResponseHeader;
 

@@ -5,10 +5,10 @@ use std::cmp::Reverse;
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use quorate_etcd_cli::internal::escape_for_terminal;
+use quorate_etcd_cli::keys::escape_for_terminal;
 use quorate_etcd_cli::table::size;
 use quorate_net::client::Client;
-use quorate_net::internal::PrefixQuota;
+use quorate_net::member_report::PrefixQuota;
 
 use super::capacity::{self, Capacity};
 use super::error::UndoError;

@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use aws_lc_rs::digest::{SHA256, digest};
-use quorate_etcd_cli::internal::KeyFilter;
+use quorate_etcd_cli::keys::KeyFilter;
 use rustix::fs::Access;
 use rustix::process::geteuid;
 

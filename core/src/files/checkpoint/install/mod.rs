@@ -66,7 +66,6 @@ impl Install {
     }
 
     /// Returns whether the snapshot becomes the member's checkpoint.
-    #[doc(hidden, alias = "unstable")]
     pub fn replaces_database(&self) -> bool {
         self.replaces_database
     }

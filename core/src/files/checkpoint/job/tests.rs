@@ -166,7 +166,7 @@ fn checkpoint_gives_way_to_a_snapshot_only_if_both_do_not_fit() {
     let mut disk = TestDisk::with_directory(DIRECTORY);
     let job = Job::new(contents(10), &Store::new().view());
     let run = |disk: &mut TestDisk| {
-        crate::internal::run_repairing_checkpoint(disk, job.clone(), |_| Vec::new()).0
+        crate::machine::replica::run_repairing_checkpoint(disk, job.clone(), |_| Vec::new()).0
     };
     let snapshot = format!("{DIRECTORY}/0000000000000020.snap.db");
     disk.put(&snapshot, b"received");

@@ -22,7 +22,7 @@
 
 mod alarm;
 mod memory;
-pub(crate) mod plan;
+pub mod plan;
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::AlarmType;
@@ -119,7 +119,6 @@ enum Rejoin {
 
 impl Node {
     /// Returns the state of the node's disk space and memory.
-    #[doc(hidden, alias = "unstable")]
     pub fn space(&self) -> SpaceStatus {
         self.space.status
     }

@@ -104,7 +104,6 @@ impl<D: Disk> Offloader<D> {
     }
 
     /// Executes `SpaceCommand::ReleaseReplacedFiles` for the unfinished range responses.
-    #[doc(hidden, alias = "unstable")]
     pub fn release_replaced_files(&mut self) {
         self.relocator.on_space_needed();
     }
@@ -234,7 +233,6 @@ impl<D: Disk> Offloader<D> {
 
     /// Lists the resources that an eager offloader with a budget of zero must eventually release
     /// once the checkpoint at this index is durable, and whether each is held.
-    #[doc(hidden, alias = "unstable")]
     pub fn resources(&self, checkpoint: Index) -> Vec<(&'static str, bool)> {
         let mut resources = self.offloads.resources(checkpoint);
         resources.extend([

@@ -4,7 +4,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::*;
 use crate::files::checkpoint::{DATABASE, DIRECTORY};
-use crate::internal::SpaceMonitor;
+use crate::maintenance::space::SpaceMonitor;
 use crate::testing::{Loss, TestDisk};
 
 const CLUSTER: ClusterId = ClusterId(7);

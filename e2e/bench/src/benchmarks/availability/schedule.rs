@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use quorate_net::client::Client;
-use quorate_sim::internal::plan::Direction;
+use quorate_sim::case::plan::Direction;
 use quorate_sim_real::cluster::Cluster;
 use quorate_sim_real::fault::{Fault, LinkFault, Links};
 use quorate_sim_real::network::Filter;

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_core::apply::entry;
-use quorate_core::request::{check_delete_range, check_put, check_txn};
+use quorate_core::state::apply::entry;
+use quorate_core::store::request::{check_delete_range, check_put, check_txn};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::read::Fields;
 use quorate_proto::{decode, encode_entry};

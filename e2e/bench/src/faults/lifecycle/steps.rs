@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::faults::filler::{fill_quota, fill_until};
 use crate::faults::step_runner::{SNAPSHOT_RECEIVED, StepRunner};
-use quorate_sim::internal::plan::Direction;
+use quorate_sim::case::plan::Direction;
 use quorate_sim_real::cluster::Cluster;
 use quorate_sim_real::fault::{Fault, LinkFault, Links};
 use quorate_sim_real::operator as api;

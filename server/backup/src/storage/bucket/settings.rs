@@ -1,6 +1,6 @@
 //! Reads the S3 client's configuration from the environment. See `docs/reference/s3.md`.
 
-use quorate_net::internal::{ForwardProxy, is_loopback};
+use quorate_net::forward_proxy::{ForwardProxy, is_loopback};
 use quorate_net::tls::{ClientTls, TlsInfo};
 use rusty_s3::{Bucket as Address, Credentials, UrlStyle};
 use url::Url;

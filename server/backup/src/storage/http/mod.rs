@@ -14,7 +14,7 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use quorate_net::internal::ForwardProxy;
+use quorate_net::forward_proxy::ForwardProxy;
 use quorate_net::tls::ClientTls;
 use quorate_net::upload::Upload;
 use tokio::io::{AsyncRead, AsyncWrite};

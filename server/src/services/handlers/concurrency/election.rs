@@ -5,10 +5,9 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use futures_util::stream;
 use quorate_net::grpc::v3electionpb::election_server;
-use quorate_proto::internal::errors;
 use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::mvccpb::{Event, KeyValue};
-use quorate_proto::{etcdserverpb as pb, v3electionpb as epb};
+use quorate_proto::{errors, etcdserverpb as pb, v3electionpb as epb};
 use tonic::{Request, Response, Status, async_trait};
 
 use super::{

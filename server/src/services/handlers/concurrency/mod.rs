@@ -12,7 +12,7 @@ mod internal_watch;
 mod lock;
 
 use bytes::Bytes;
-use quorate_core::auth::Identity;
+use quorate_core::state::auth::Identity;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::request_op::Request;

@@ -1,6 +1,6 @@
 //! Renders the metrics of `--adaptive-availability`.
 
-use quorate_core::availability::Condition;
+use quorate_core::decisions::availability::Condition;
 
 use crate::telemetry::metrics::exposition::Exposition;
 use crate::vitals::SharedAvailability;

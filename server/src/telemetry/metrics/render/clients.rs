@@ -4,7 +4,7 @@
 //! `/metrics` needs no login, and often no certificate, so a client's only label is its rank. The
 //! Diagnostics service has the names.
 
-use quorate_net::internal::ClientUsage;
+use quorate_net::member_report::ClientUsage;
 
 use crate::host::clock::stopwatch;
 use crate::telemetry::metrics::Metrics;

@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::SystemTime;
 
-use quorate_core::internal::{Shortage, SpaceStatus};
+use quorate_core::machine::node::space::{Shortage, SpaceStatus};
 
 use crate::host::clock::stopwatch;
 use crate::telemetry::metrics::exposition::Exposition;

@@ -6,8 +6,8 @@ mod reference;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_core::internal::interface::Applied;
-use quorate_core::repair::Verdict;
+use quorate_core::primitives::repair::Verdict;
+use quorate_core::protocol::interface::Applied;
 
 use super::*;
 use crate::vitals::{Certificate, Phase};
@@ -113,7 +113,7 @@ fn populated_metrics() -> (Metrics, Gauges) {
     metrics.vitals.tls.set_unusable("client", false);
     let checks = CheckSample {
         probes: vec![(MemberId(2), true)],
-        probe_summaries: vec![quorate_net::internal::ProbeSummary {
+        probe_summaries: vec![quorate_net::peer::probe_history::ProbeSummary {
             member: MemberId(2),
             clock_offset_seconds: Some(0.0),
             ..Default::default()

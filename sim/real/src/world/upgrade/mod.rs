@@ -16,8 +16,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_sim::check::Violation;
-use quorate_sim::internal::Note;
+use quorate_sim::engine::check::Violation;
+use quorate_sim::runtime::record::notes::Note;
 use quorate_sim_clients::convergence::MemberClient;
 use quorate_sim_clients::recorder::{HistoryRecorder, member_client};
 use quorate_testkit::retry::WAIT_TIMEOUT;

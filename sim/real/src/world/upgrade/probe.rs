@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use quorate_sim::check::Violation;
+use quorate_sim::engine::check::Violation;
 use quorate_sim_clients::convergence::MemberClient;
 use quorate_sim_clients::history::{Outcome, Request};
 use quorate_sim_clients::kv_clients::send;

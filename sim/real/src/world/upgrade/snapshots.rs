@@ -4,8 +4,8 @@
 //! its log cache, and no flag reduces their sizes. So one member stays down while the others fill
 //! the cache, and fill and purge a segment.
 
-use quorate_sim::check::Violation;
-use quorate_sim::internal::Note;
+use quorate_sim::engine::check::Violation;
+use quorate_sim::runtime::record::notes::Note;
 use quorate_testkit::retry::{WAIT_TIMEOUT, until};
 
 use super::Upgrade;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_client::proto::Rpc;
 use quorate_net::client::ClientError;
 use quorate_proto::etcdserverpb as pb;
-use quorate_sim::check::client::{Condition, Failure};
+use quorate_sim::engine::check::client::{Condition, Failure};
 use quorate_sim_clients::go::Context;
 use quorate_sim_clients::history::{CallResponse, Outcome, Request};
 use quorate_sim_clients::requests;

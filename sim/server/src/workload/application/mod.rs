@@ -10,7 +10,7 @@ use std::fmt;
 use std::rc::Rc;
 
 use quorate_net::client::Client;
-use quorate_sim::internal::generator::Generator;
+use quorate_sim::engine::clients::workload::generator::Generator;
 use quorate_sim_clients::go;
 use tokio::task::spawn_local;
 

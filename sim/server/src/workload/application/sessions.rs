@@ -5,10 +5,9 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use quorate_client::{Client, Error, Ownership, Session};
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::internal::errors;
 use quorate_proto::v3lockpb::LockRequest;
-use quorate_sim::check::client::{Condition, Failure};
+use quorate_proto::{errors, etcdserverpb as pb};
+use quorate_sim::engine::check::client::{Condition, Failure};
 use quorate_sim_clients::go::{self, Context};
 use quorate_sim_clients::history::{CallResponse, Outcome, Request};
 use tokio::time::{sleep, timeout};

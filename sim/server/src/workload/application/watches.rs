@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use quorate_client::{EventType, Update};
 use quorate_net::client::Client;
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::internal::errors;
-use quorate_sim::check::client::{Condition, Failure};
-use quorate_sim::internal::generator::numbered_key;
+use quorate_proto::{errors, etcdserverpb as pb};
+use quorate_sim::engine::check::client::{Condition, Failure};
+use quorate_sim::engine::clients::workload::generator::numbered_key;
 use quorate_sim_clients::go::{self, Context, WatchEvent};
 use quorate_sim_clients::history::{CallResponse, Request};
 use quorate_sim_clients::watchers::{record_response, record_watch, sample_watch};

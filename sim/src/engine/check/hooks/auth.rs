@@ -1,8 +1,8 @@
 //! Checks of members' auth state and permission decisions against the reference model.
 
 use bytes::Bytes;
-use quorate_core::auth::Identity;
-use quorate_core::internal::interface::Output;
+use quorate_core::protocol::interface::Output;
+use quorate_core::state::auth::Identity;
 
 use super::Checkers;
 use crate::engine::check::outcome::{Checked, Diagnose};

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, HashMap};
 use std::hash::BuildHasherDefault;
 
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::Response;
-use quorate_core::types::MemberId;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::Response;
 use quorate_proto::raftpb::{Message, MessageType};
 
 use crate::case::load::WatchStart;

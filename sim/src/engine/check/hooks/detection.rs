@@ -1,8 +1,8 @@
 //! Determines whether the members' corruption checks, which compare hashes, are able to detect the
 //! corruption that the simulator injected.
 
-use quorate_core::mvcc::{HashKv, View};
-use quorate_core::types::{MemberId, Revision};
+use quorate_core::primitives::types::{MemberId, Revision};
+use quorate_core::store::mvcc::{HashKv, View};
 
 use super::Checkers;
 use crate::engine::check::show;

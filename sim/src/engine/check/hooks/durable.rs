@@ -5,9 +5,9 @@
 //! event that left the state incorrect. Calling them does not change the course of the run.
 
 use bytes::Bytes;
-use quorate_core::checkpoint::DATABASE;
-use quorate_core::replica::Copied;
-use quorate_core::types::MemberId;
+use quorate_core::files::checkpoint::DATABASE;
+use quorate_core::machine::replica::Copied;
+use quorate_core::primitives::types::MemberId;
 use quorate_proto::raftpb::Message;
 
 use super::Checkers;

@@ -16,9 +16,9 @@ mod watches;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::corruption::{Finding, MemberHash, PeerHash};
-use quorate_core::lease;
-use quorate_core::types::MemberId;
+use quorate_core::decisions::corruption::{Finding, MemberHash, PeerHash};
+use quorate_core::primitives::types::MemberId;
+use quorate_core::store::lease;
 use quorate_proto::etcdserverpb as pb;
 
 use crate::engine::check::client::{Condition, Contract};

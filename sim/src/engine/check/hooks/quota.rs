@@ -1,7 +1,7 @@
 //! Checks of the storage quota and the NOSPACE alarm.
 
-use quorate_core::mvcc::View;
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::store::mvcc::View;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 

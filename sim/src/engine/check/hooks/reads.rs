@@ -5,7 +5,7 @@
 //! independently of the server code. They can therefore detect a bug in which the server code
 //! treats a linearizable read as serializable.
 
-use quorate_core::internal::interface::Response;
+use quorate_core::protocol::interface::Response;
 
 use super::Checkers;
 use crate::engine::check::linearizability::{self, Reading, may_be_stale};

@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::{MembersChange, Response};
-use quorate_core::types::{MemberId, Ticket, Time};
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::{MemberId, Ticket, Time};
+use quorate_core::protocol::interface::{MembersChange, Response};
 use quorate_proto::etcdserverpb as pb;
 
 use super::Checkers;

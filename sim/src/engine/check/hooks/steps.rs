@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::internal::interface::Output;
-use quorate_core::mvcc::View;
-use quorate_core::types::{MemberId, Revision, Time};
+use quorate_core::primitives::types::{MemberId, Revision, Time};
+use quorate_core::protocol::interface::Output;
+use quorate_core::store::mvcc::View;
 use quorate_proto::{decode, etcdserverpb as pb};
 
 use super::Checkers;

@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_core::internal::interface::{Input, Output, Request, Response};
-use quorate_core::policy::{Decision, Policies};
-use quorate_core::types::{MemberId, Time};
-use quorate_core::watch::StreamId;
+use quorate_core::decisions::policy::{Decision, Policies};
+use quorate_core::primitives::types::{MemberId, Time};
+use quorate_core::protocol::interface::{Input, Output, Request, Response};
+use quorate_core::store::watch::StreamId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::MessageType;
 

@@ -1,7 +1,7 @@
 //! Feeds the watch streams to `timely::watches`, which checks what they are owed.
 
-use quorate_core::types::{MemberId, Time};
-use quorate_core::watch::StreamId;
+use quorate_core::primitives::types::{MemberId, Time};
+use quorate_core::store::watch::StreamId;
 use quorate_proto::etcdserverpb as pb;
 
 use super::Checkers;

@@ -1,8 +1,8 @@
 //! Reports the conditions of the simulated hardware to the client contract, and checks that they
 //! explain every failed or late request.
 
-use quorate_core::error::RequestError;
-use quorate_core::types::MemberId;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::MemberId;
 
 use crate::engine::check::client::{Condition, Failure, Scope, Topology};
 use crate::engine::check::outcome::Checked;

@@ -5,8 +5,8 @@ mod position;
 
 use std::collections::BTreeMap;
 
-use quorate_core::internal::interface::Write;
-use quorate_core::types::{MemberId, WriteNumber};
+use quorate_core::primitives::types::{MemberId, WriteNumber};
+use quorate_core::protocol::interface::Write;
 use quorate_proto::raftpb::{Entry, HardState, Message, MessageType};
 
 use super::addresses::Addresses;

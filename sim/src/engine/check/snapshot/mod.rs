@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
 use bytes::Bytes;
-use quorate_core::checkpoint::{self, Contents, DatabaseError, Loaded};
-use quorate_core::internal::interface::Response;
-use quorate_core::mvcc::{Row, Store};
-use quorate_core::types::MemberId;
+use quorate_core::files::checkpoint::{self, Contents, DatabaseError, Loaded};
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::Response;
+use quorate_core::store::mvcc::{Row, Store};
 
 use super::ledger::Ledger;
 use super::members::{Members, MembershipHistory};

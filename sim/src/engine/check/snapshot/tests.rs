@@ -1,8 +1,8 @@
 //! Tests that the checkpoint checker detects wrong, damaged and inconsistent checkpoints.
 
-use quorate_core::checkpoint::{DATABASE, Job, MemberRecord, STORAGE_VERSION};
-use quorate_core::disk::{Disk as _, DiskFile as _};
-use quorate_core::types::{Index, Revision, Term};
+use quorate_core::files::checkpoint::{DATABASE, Job, MemberRecord, STORAGE_VERSION};
+use quorate_core::primitives::disk::{Disk as _, DiskFile as _};
+use quorate_core::primitives::types::{Index, Revision, Term};
 use quorate_proto::leasepb::Lease;
 use quorate_proto::membershippb;
 use quorate_proto::raftpb::ConfState;

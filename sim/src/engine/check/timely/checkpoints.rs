@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use quorate_core::internal::interface::{Input, Output, Request};
-use quorate_core::types::Time;
+use quorate_core::primitives::types::Time;
+use quorate_core::protocol::interface::{Input, Output, Request};
 
 use super::NodeStep;
 use super::health::{Health, Pending};

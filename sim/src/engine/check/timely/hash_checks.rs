@@ -8,10 +8,10 @@
 
 use std::time::Duration;
 
-use quorate_core::corruption::PeerHash;
-use quorate_core::internal::interface::{Input, Output};
-use quorate_core::mvcc::HashKv;
-use quorate_core::types::{Revision, Time};
+use quorate_core::decisions::corruption::PeerHash;
+use quorate_core::primitives::types::{Revision, Time};
+use quorate_core::protocol::interface::{Input, Output};
+use quorate_core::store::mvcc::HashKv;
 
 use super::NodeStep;
 use super::health::{Health, Pending};

@@ -17,7 +17,7 @@
 
 use std::time::Duration;
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 use crate::engine::check::outcome::Checked;
 use crate::engine::check::{Facts, show};

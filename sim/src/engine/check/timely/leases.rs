@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_core::internal::interface::Response;
+use quorate_core::protocol::interface::Response;
 use quorate_proto::etcdserverpb as pb;
 
 use super::health::{Health, true_ns};

@@ -18,8 +18,8 @@ pub(crate) mod purges;
 mod tests;
 pub(crate) mod watches;
 
-use quorate_core::internal::interface::Output;
-use quorate_core::types::{MemberId, Time};
+use quorate_core::primitives::types::{MemberId, Time};
+use quorate_core::protocol::interface::Output;
 
 use super::raft::Position;
 

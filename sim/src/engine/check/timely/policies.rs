@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_core::availability::Extension;
-use quorate_core::internal::interface::{Input, Output, Request};
-use quorate_core::policy::{Policies, Step};
-use quorate_core::types::{MemberId, Time};
+use quorate_core::decisions::availability::Extension;
+use quorate_core::decisions::policy::{Policies, Step};
+use quorate_core::primitives::types::{MemberId, Time};
+use quorate_core::protocol::interface::{Input, Output, Request};
 use quorate_proto::raftpb::{EntryType, MessageType};
 
 use super::NodeStep;

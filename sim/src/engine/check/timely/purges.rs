@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_core::internal::interface::{Input, Output};
-use quorate_core::repair::{DamagedData, FileDamage};
-use quorate_core::types::{MemberId, Time};
+use quorate_core::primitives::repair::{DamagedData, FileDamage};
+use quorate_core::primitives::types::{MemberId, Time};
+use quorate_core::protocol::interface::{Input, Output};
 
 use super::NodeStep;
 use crate::engine::check::outcome::Checked;

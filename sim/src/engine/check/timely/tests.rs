@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_core::internal::interface::{GatheredHashes, Input, Output, SnapshotRecord, Write};
-use quorate_core::policy::{Policies, Step};
-use quorate_core::types::{Index, Term, Time};
+use quorate_core::decisions::policy::{Policies, Step};
+use quorate_core::primitives::types::{Index, Term, Time};
+use quorate_core::protocol::interface::{GatheredHashes, Input, Output, SnapshotRecord, Write};
 use quorate_proto::etcdserverpb as pb;
 
 use super::NodeStep;

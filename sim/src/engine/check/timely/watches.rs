@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use quorate_core::types::Time;
+use quorate_core::primitives::types::Time;
 use quorate_proto::etcdserverpb as pb;
 
 use super::health::{Health, Pending};

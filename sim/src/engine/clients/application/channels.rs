@@ -3,10 +3,10 @@
 use std::collections::VecDeque;
 use std::task::{Poll, Waker};
 
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::Response;
-use quorate_core::types::MemberId;
-use quorate_core::watch::StreamId;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::Response;
+use quorate_core::store::watch::StreamId;
 use quorate_proto::etcdserverpb as pb;
 
 use crate::engine::check::outcome::Checked;

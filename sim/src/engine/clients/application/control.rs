@@ -1,7 +1,7 @@
 //! The actions that an application's test takes on the machines and the network.
 
-use quorate_core::internal::interface::{Input, Peer};
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::{Input, Peer};
 
 use crate::engine::world::World;
 use crate::engine::world::machine::Machine;

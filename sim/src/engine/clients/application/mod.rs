@@ -29,7 +29,7 @@ pub(crate) struct Application {
     latency_ns: (u64, u64),
     latency_stream: Stream,
     /// The members that the test has cut off, each with the number of its fault.
-    partitions: Vec<(quorate_core::types::MemberId, usize)>,
+    partitions: Vec<(quorate_core::primitives::types::MemberId, usize)>,
 }
 
 impl World {
@@ -64,7 +64,7 @@ impl World {
     }
 
     #[cfg(feature = "client")]
-    pub(crate) fn cluster_id(&self) -> quorate_core::types::ClusterId {
+    pub(crate) fn cluster_id(&self) -> quorate_core::primitives::types::ClusterId {
         self.cx.setup.cluster
     }
 

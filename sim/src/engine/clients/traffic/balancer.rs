@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 /// grpc-go's first and longest delay between two attempts to connect.
 const BACKOFF_NS_MIN: u64 = 1_000_000_000;

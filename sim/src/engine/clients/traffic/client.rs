@@ -1,7 +1,7 @@
 //! The state of an open-loop client, and the messages between it and a member.
 
-use quorate_core::error::{Code, RequestError};
-use quorate_core::internal::interface::Response;
+use quorate_core::primitives::error::{Code, RequestError};
+use quorate_core::protocol::interface::Response;
 
 use super::balancer::{Balancer, Server};
 use crate::case::deployment::Traffic;

@@ -1,6 +1,6 @@
 //! The members' side of the open-loop traffic: arrivals, responses and closing connections.
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 use super::balancer::Server;
 use super::client::Outcome;

@@ -1,7 +1,7 @@
 //! Clients that keep a lease alive, as the Go client's `KeepAlive` does.
 
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::Response;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::protocol::interface::Response;
 
 use super::client::{Attempt, Lease, Outcome};
 use super::{Context, OpenLoop, TrafficEvent};

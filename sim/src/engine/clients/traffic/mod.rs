@@ -13,7 +13,7 @@ mod leases;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 use super::cancellation;
 use super::workload::call::{self, Call, get_key, put_key};

@@ -4,9 +4,9 @@ use std::fmt;
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::{MembersChange, Response};
-use quorate_core::request::is_serializable;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::protocol::interface::{MembersChange, Response};
+use quorate_core::store::request::is_serializable;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};

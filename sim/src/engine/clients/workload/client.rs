@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_core::internal::interface::Response;
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::Response;
 use quorate_proto::etcdserverpb as pb;
 
 use super::call::{Call, KEY_PREFIX};

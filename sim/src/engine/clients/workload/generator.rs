@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_core::request::check_txn;
+use quorate_core::store::request::check_txn;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
@@ -237,7 +237,7 @@ impl Generator {
     pub fn sample_txn(&mut self) -> pb::TxnRequest {
         loop {
             let txn = self.sample_any_txn(2);
-            if check_txn(&txn, 128).is_ok() && !quorate_core::request::is_read_only(&txn) {
+            if check_txn(&txn, 128).is_ok() && !quorate_core::store::request::is_read_only(&txn) {
                 return txn;
             }
         }

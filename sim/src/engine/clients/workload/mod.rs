@@ -10,8 +10,8 @@ mod sessions;
 mod side_watch;
 pub(crate) mod watcher;
 
-use quorate_core::auth::Identity;
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::state::auth::Identity;
 
 use crate::case::load::{Load, Target, Work};
 use crate::engine::world::machine::Process;

@@ -1,7 +1,7 @@
 //! Samples each simulated client's next operation.
 
 use bytes::Bytes;
-use quorate_core::lease::TTL_MAX;
+use quorate_core::store::lease::TTL_MAX;
 use quorate_proto::etcdserverpb as pb;
 
 use super::call::{

@@ -14,7 +14,7 @@
 use bytes::Bytes;
 #[cfg(feature = "museum")]
 use quorate_core::bugs::{Bug, triggers};
-use quorate_core::internal::interface::Response;
+use quorate_core::protocol::interface::Response;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};

@@ -2,8 +2,8 @@
 //! after a disconnect.
 
 use bytes::Bytes;
-use quorate_core::types::{MemberId, Time};
-use quorate_core::watch::StreamId;
+use quorate_core::primitives::types::{MemberId, Time};
+use quorate_core::store::watch::StreamId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;

@@ -5,9 +5,9 @@
 //! The checkers model one cluster, so they see the member as down. The fork receives the messages
 //! for that member, and must stop. It knows no peer to respond to, and no client uses it.
 
-use quorate_core::internal::interface::{Input, StopReason};
-use quorate_core::types::{MemberId, Term};
-use quorate_core::wal::WalError;
+use quorate_core::files::wal::WalError;
+use quorate_core::primitives::types::{MemberId, Term};
+use quorate_core::protocol::interface::{Input, StopReason};
 use quorate_proto::raftpb::{Message, MessageType};
 
 use super::safety::expect_of;

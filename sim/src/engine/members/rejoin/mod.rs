@@ -11,9 +11,9 @@ mod startup;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::repair::PeerState;
-use quorate_core::types::{MemberId, Ticket};
+use quorate_core::files::checkpoint::MemberRecord;
+use quorate_core::primitives::repair::PeerState;
+use quorate_core::primitives::types::{MemberId, Ticket};
 
 use crate::engine::check::outcome::Checked;
 use crate::engine::machine::Task;

@@ -1,8 +1,8 @@
 //! Carries a joiner's requests and their responses over the simulated links.
 
-use quorate_core::internal::interface::Input;
-use quorate_core::repair::{PeerState, RejoinRequest};
-use quorate_core::types::{MemberId, Ticket};
+use quorate_core::primitives::repair::{PeerState, RejoinRequest};
+use quorate_core::primitives::types::{MemberId, Ticket};
+use quorate_core::protocol::interface::Input;
 
 use super::{RejoinEvent, Rejoins, schedule_at_site};
 use crate::engine::check::outcome::Checked;

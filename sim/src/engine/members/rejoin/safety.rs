@@ -1,8 +1,8 @@
 //! Checks each step of a rejoin against the truth about every disk: the `repair.*` properties.
 
-use quorate_core::rejoin::{Journal, OLD_SUFFIX};
-use quorate_core::repair::{Cause, is_rejoining_voter};
-use quorate_core::types::MemberId;
+use quorate_core::maintenance::repair::rejoin::{Journal, OLD_SUFFIX};
+use quorate_core::primitives::repair::{Cause, is_rejoining_voter};
+use quorate_core::primitives::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 
 use super::{Data, Rejoins};

@@ -1,9 +1,9 @@
 //! The start of a member that may have no usable data, and the exit of one that has lost state.
 
-use quorate_core::rejoin::{JOURNAL, Journal};
-use quorate_core::repair::Cause;
-use quorate_core::replica::OpenError;
-use quorate_core::types::MemberId;
+use quorate_core::machine::replica::OpenError;
+use quorate_core::maintenance::repair::rejoin::{JOURNAL, Journal};
+use quorate_core::primitives::repair::Cause;
+use quorate_core::primitives::types::MemberId;
 
 use super::safety::{check_amnesia, check_cause, has_promised};
 use super::{Attempt, Data, Rejoins};

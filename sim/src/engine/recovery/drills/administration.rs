@@ -3,14 +3,14 @@
 //!
 //! Each change is validated as in the server's services, and must survive a restart.
 
-use quorate_core::auth::Identity;
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::{MembersChange, Request, Response};
-use quorate_core::member::version::{check_downgrade, downgrade_target, major_minor};
-use quorate_core::node::{ETCD_VERSION, Status};
-use quorate_core::offline;
-use quorate_core::types::{LeaseId, MemberId};
+use quorate_core::files::checkpoint::MemberRecord;
+use quorate_core::machine::node::{ETCD_VERSION, Status};
+use quorate_core::maintenance::offline;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::{LeaseId, MemberId};
+use quorate_core::protocol::interface::{MembersChange, Request, Response};
+use quorate_core::state::auth::Identity;
+use quorate_core::state::member::version::{check_downgrade, downgrade_target, major_minor};
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::authpb::{Permission, UserAddOptions};
 use quorate_proto::etcdserverpb as pb;

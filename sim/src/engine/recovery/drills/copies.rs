@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_core::checkpoint::DIRECTORY;
-use quorate_core::disk::{Disk as _, DiskFile as _};
-use quorate_core::internal::PurgeDelay;
-use quorate_core::internal::interface::Request;
+use quorate_core::files::checkpoint::DIRECTORY;
+use quorate_core::primitives::disk::{Disk as _, DiskFile as _};
+use quorate_core::protocol::interface::{PurgeDelay, Request};
 
 use super::administration::succeed;
 use super::tampering::NO_FAULTS;

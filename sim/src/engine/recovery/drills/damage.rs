@@ -5,10 +5,10 @@
 //! damage aims at the structures that recovery validates.
 
 use bytes::Bytes;
-use quorate_core::checkpoint::bolt::PAGE_SIZE;
-use quorate_core::checkpoint::{self, DATABASE, DIRECTORY};
-use quorate_core::disk::Disk as _;
-use quorate_core::node::LogContents;
+use quorate_core::files::checkpoint::bolt::PAGE_SIZE;
+use quorate_core::files::checkpoint::{self, DATABASE, DIRECTORY};
+use quorate_core::machine::node::LogContents;
+use quorate_core::primitives::disk::Disk as _;
 
 use super::tampering::{Damage, NO_FAULTS, flip_bit, truncate};
 use super::wal_damage::Segments;

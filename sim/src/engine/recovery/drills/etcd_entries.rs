@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_core::apply::entry;
-use quorate_core::internal::interface::{Request, Write};
-use quorate_core::types::Term;
-use quorate_core::wal;
+use quorate_core::files::wal;
+use quorate_core::primitives::types::Term;
+use quorate_core::protocol::interface::{Request, Write};
+use quorate_core::state::apply::entry;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::membershippb::ClusterVersionSetRequest;
 use quorate_proto::raftpb::{Entry, EntryType, HardState};

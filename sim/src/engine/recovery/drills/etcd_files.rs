@@ -1,10 +1,10 @@
 //! Gives a member the files that other versions of etcd leave behind or send as a snapshot.
 
-use quorate_core::checkpoint::{self, Contents, DIRECTORY, SnapshotFileWriter, snap};
-use quorate_core::disk::Disk as _;
-use quorate_core::internal::interface::{Request, SnapshotRecord, Write};
-use quorate_core::replica;
-use quorate_core::types::Term;
+use quorate_core::files::checkpoint::{self, Contents, DIRECTORY, SnapshotFileWriter, snap};
+use quorate_core::machine::replica;
+use quorate_core::primitives::disk::Disk as _;
+use quorate_core::primitives::types::Term;
+use quorate_core::protocol::interface::{Request, SnapshotRecord, Write};
 use quorate_proto::raftpb::{ConfState, Entry, HardState, Message, Snapshot};
 
 use super::administration::{LEARNER, is_serving, succeed};

@@ -2,11 +2,11 @@
 //! Raft log lacks the restored data, so the new member must get that data from a snapshot. It
 //! is then promoted.
 
-use quorate_core::RequestError;
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::internal::interface::{Input, MembersChange, Request};
-use quorate_core::offline::{Backup, RestorePlan};
-use quorate_core::types::MemberId;
+use quorate_core::files::checkpoint::MemberRecord;
+use quorate_core::maintenance::offline::{Backup, RestorePlan};
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::{Input, MembersChange, Request};
 
 use super::administration::{LEARNER, learner, succeed};
 use super::{Drill, step};

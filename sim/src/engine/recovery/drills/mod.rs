@@ -19,10 +19,10 @@ mod wal_damage;
 use std::collections::BTreeSet;
 use std::fmt::Display;
 
-use quorate_core::checkpoint::{self, Contents, DATABASE, MemberRecord};
-use quorate_core::mvcc::View;
-use quorate_core::offline::{self, Backup, Replay};
-use quorate_core::types::{MemberId, Revision};
+use quorate_core::files::checkpoint::{self, Contents, DATABASE, MemberRecord};
+use quorate_core::maintenance::offline::{self, Backup, Replay};
+use quorate_core::primitives::types::{MemberId, Revision};
+use quorate_core::store::mvcc::View;
 use quorate_proto::etcdserverpb as pb;
 
 use super::offline::approve;

@@ -1,6 +1,6 @@
 //! Generates peer URLs from parts whose treatment by Go's `net/url` is known.
 
-use quorate_core::member::url::{self, Url};
+use quorate_core::state::member::url::{self, Url};
 
 use crate::runtime::random::Stream;
 

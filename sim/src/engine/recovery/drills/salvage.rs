@@ -2,8 +2,8 @@
 //!
 //! Salvage may fail or report doubts. A result without doubts must hold the committed data.
 
-use quorate_core::checkpoint::{DATABASE, DIRECTORY};
-use quorate_core::salvage::{SalvageSource, salvage};
+use quorate_core::files::checkpoint::{DATABASE, DIRECTORY};
+use quorate_core::maintenance::repair::salvage::{SalvageSource, salvage};
 
 use super::damage::damage_checkpoint;
 use super::wal_damage::Segments;

@@ -1,9 +1,9 @@
 //! The primitives with which drills damage files.
 
 use bytes::Bytes;
-use quorate_core::checkpoint::bolt::MemoryFile;
-use quorate_core::checkpoint::{self, Contents, DATABASE};
-use quorate_core::disk::{Disk as _, DiskFile as _};
+use quorate_core::files::checkpoint::bolt::MemoryFile;
+use quorate_core::files::checkpoint::{self, Contents, DATABASE};
+use quorate_core::primitives::disk::{Disk as _, DiskFile as _};
 
 use crate::runtime::disk::SimDisk;
 use crate::runtime::random::Stream;

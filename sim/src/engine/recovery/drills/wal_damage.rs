@@ -4,8 +4,8 @@
 //! The framing and the CRC are implemented here again, so that they do not depend on the core.
 
 use prost::Message as _;
-use quorate_core::disk::{Disk as _, DiskFile as _};
-use quorate_core::node::LogContents;
+use quorate_core::machine::node::LogContents;
+use quorate_core::primitives::disk::{Disk as _, DiskFile as _};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::{Entry, EntryType, HardState};
 use quorate_proto::walpb::{self, Record};

@@ -1,13 +1,13 @@
 //! Checks the data that a recovery reads from a member's disk, and the cluster that it creates.
 
-use quorate_core::checkpoint::{self, DATABASE, MemberRecord, SharedJob};
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::Config;
-use quorate_core::member::{cluster_id, member_id};
-use quorate_core::offline::{OfflineError, RestorePlan, Survivor};
-use quorate_core::replica::{self, Opened};
-use quorate_core::types::{MemberId, Revision};
-use quorate_core::wal::Metadata;
+use quorate_core::files::checkpoint::{self, DATABASE, MemberRecord, SharedJob};
+use quorate_core::files::wal::Metadata;
+use quorate_core::machine::replica::{self, Opened};
+use quorate_core::maintenance::offline::{OfflineError, RestorePlan, Survivor};
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::{MemberId, Revision};
+use quorate_core::protocol::interface::Config;
+use quorate_core::state::member::{cluster_id, member_id};
 
 use super::Recovery;
 use crate::engine::check::outcome::{Checked, OrViolation, violation};

@@ -13,11 +13,11 @@ mod probes;
 
 use std::collections::BTreeMap;
 
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::node::Status;
-use quorate_core::offline::{ProbeResult, Refusal, Survivor, check_recovery};
-use quorate_core::types::MemberId;
-use quorate_core::wal::Metadata;
+use quorate_core::files::checkpoint::MemberRecord;
+use quorate_core::files::wal::Metadata;
+use quorate_core::machine::node::Status;
+use quorate_core::maintenance::offline::{ProbeResult, Refusal, Survivor, check_recovery};
+use quorate_core::primitives::types::MemberId;
 
 use self::probes::{Access, Host, OBSTACLES};
 use crate::engine::check::exemptions;

@@ -2,12 +2,12 @@
 
 use std::io::ErrorKind;
 
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::node::Status;
-use quorate_core::offline::{AddressKind, PeerStatus, PortState, ProbeResult};
-use quorate_core::types::{ClusterId, Index, MemberId, Revision, Term};
-use quorate_core::wal::Metadata;
-use quorate_proto::internal::errors;
+use quorate_core::files::checkpoint::MemberRecord;
+use quorate_core::files::wal::Metadata;
+use quorate_core::machine::node::Status;
+use quorate_core::maintenance::offline::{AddressKind, PeerStatus, PortState, ProbeResult};
+use quorate_core::primitives::types::{ClusterId, Index, MemberId, Revision, Term};
+use quorate_proto::errors;
 
 use crate::runtime::random::Stream;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::Response;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::protocol::interface::Response;
 use quorate_proto::authpb::Permission;
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb as pb;

@@ -8,9 +8,9 @@ mod login;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_core::checkpoint::AuthContents;
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::Response;
+use quorate_core::files::checkpoint::AuthContents;
+use quorate_core::primitives::error::RequestError;
+use quorate_core::protocol::interface::Response;
 use quorate_proto::authpb::Permission;
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb as pb;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use clap::builder::PossibleValue;
-use quorate_core::internal::mix;
+use quorate_core::primitives::splitmix::mix;
 use quorate_core::testing::Random;
 use quorate_sim_search::output::emit;
 use quorate_sim_search::{Search, parse_duration, parse_seeds};

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::Ticket;
-use quorate_core::internal::interface::Response;
+use quorate_core::primitives::types::Ticket;
+use quorate_core::protocol::interface::Response;
 use quorate_core::testing::Random;
 use quorate_sim_threads::random::fork;
 use quorate_sim_threads::scheduler::{exercises, fail, now, sleep, spawn, wait_until};

@@ -36,7 +36,7 @@ mod sync {
 }
 
 mod clock {
-    use quorate_core::Time;
+    use quorate_core::primitives::types::Time;
 
     /// A clock that never advances, because a timer would hide a lost wakeup.
     #[derive(Debug)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use quorate_core::sync::Yield;
+use quorate_core::primitives::sync::Yield;
 use quorate_sim_search::Report;
 use quorate_sim_threads::scheduler::{Factor, Failure, Plan};
 

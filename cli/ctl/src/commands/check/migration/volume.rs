@@ -6,7 +6,8 @@ use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use quorate_net::internal::{migration_bytes_min, owner_of, volume_bytes_min};
+use quorate_core::files::wal::salvage::owner_of;
+use quorate_core::machine::node::space::plan::{migration_bytes_min, volume_bytes_min};
 
 use super::facts::Facts;
 use super::flags;

@@ -2,9 +2,9 @@
 //! replace them, and the replacement of a volume claim is empty.
 
 use bytes::Bytes;
-use quorate_etcd_cli::internal::KeyFilter;
+use quorate_etcd_cli::keys::KeyFilter;
 use quorate_net::client::Client;
-use quorate_proto::internal::errors;
+use quorate_proto::errors;
 
 use super::graph::Graph;
 use super::object::Object;

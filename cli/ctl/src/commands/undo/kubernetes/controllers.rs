@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_net::client::{Client, ClientError};
-use quorate_proto::internal::errors;
+use quorate_proto::errors;
 use quorate_proto::mvccpb::KeyValue;
 
 use super::object::lease_seconds;

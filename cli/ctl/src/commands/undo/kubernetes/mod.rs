@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_etcd_cli::internal::KeyFilter;
+use quorate_etcd_cli::keys::KeyFilter;
 use quorate_net::client::Client;
 
 use self::cascade::Owners;

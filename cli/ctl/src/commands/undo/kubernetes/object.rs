@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message;
-use quorate_etcd_cli::internal::is_namespaced_resource;
+use quorate_etcd_cli::keys::is_namespaced_resource;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 

@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::types::{MemberId, Revision};
+use quorate_core::primitives::types::{MemberId, Revision};
 use quorate_proto::etcdserverpb::AlarmType;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 

@@ -31,8 +31,8 @@ mod stranded;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::checkpoint::{self, DATABASE};
-use quorate_core::types::MemberId;
+use quorate_core::files::checkpoint::{self, DATABASE};
+use quorate_core::primitives::types::MemberId;
 
 use crate::engine::check::outcome::Checked;
 use crate::engine::check::state::everything;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 use super::state::{Healing, Phase};
 use crate::engine::check::outcome::Checked;

@@ -2,9 +2,9 @@
 //! quorum of the voters has its data, the cluster must get back all of its members, clear its
 //! CORRUPT alarm, and stop using damaged files.
 
-use quorate_core::checkpoint::{self, DATABASE};
-use quorate_core::types::{MemberId, Revision};
-use quorate_core::wal::{self, WalError};
+use quorate_core::files::checkpoint::{self, DATABASE};
+use quorate_core::files::wal::{self, WalError};
+use quorate_core::primitives::types::{MemberId, Revision};
 
 use super::state::{Healing, Phase};
 use crate::engine::check::outcome::Checked;

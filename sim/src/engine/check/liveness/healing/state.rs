@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::error::RequestError;
-use quorate_core::internal::interface::Response;
-use quorate_core::types::{MemberId, Revision, Ticket};
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::{MemberId, Revision, Ticket};
+use quorate_core::protocol::interface::Response;
 
 use crate::engine::check::show;
 use crate::engine::check::symptoms::Symptom;

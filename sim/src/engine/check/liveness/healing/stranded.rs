@@ -6,7 +6,7 @@
 //! For example, a cluster that shrinks from two voters to one is stuck if a partition separates the
 //! two at that moment. Only `quorateutl recover` helps, so such a run ends without converging.
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 use super::state::Healing;
 use crate::engine::check::exemptions;

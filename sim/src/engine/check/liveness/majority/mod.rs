@@ -10,8 +10,8 @@ mod single_fault;
 
 use std::collections::BTreeMap;
 
-use quorate_core::internal::interface::{MembersChange, Request};
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::{MembersChange, Request};
 use quorate_proto::raftpb::{Message, MessageType};
 
 use crate::case::plan::Action;

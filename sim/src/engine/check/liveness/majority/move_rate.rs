@@ -1,7 +1,7 @@
 //! Checks that leadership does not flap: automatic moves need a cause, and pause after a successful one.
 
-use quorate_core::availability::Availability;
-use quorate_core::types::MemberId;
+use quorate_core::decisions::availability::Availability;
+use quorate_core::primitives::types::MemberId;
 
 use super::Majority;
 use crate::engine::check::client::Condition::{FullVolume, LowMemory, Paused, SlowDisk};

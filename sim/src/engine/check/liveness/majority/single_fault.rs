@@ -17,7 +17,7 @@
 //! After an automatic leadership move, the rate limit may prevent the next. A killed leader then
 //! has the bound of a frozen one, and a cut link has none.
 
-use quorate_core::types::MemberId;
+use quorate_core::primitives::types::MemberId;
 
 use super::Majority;
 use crate::case::plan::{Action, Direction, Shape};

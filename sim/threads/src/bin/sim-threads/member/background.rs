@@ -3,10 +3,10 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use quorate_core::checkpoint::{self, DATABASE, Job};
-use quorate_core::internal::interface::Input;
-use quorate_core::mvcc::View;
-use quorate_core::replica::{self, CacheBudget, Offloader};
+use quorate_core::files::checkpoint::{self, DATABASE, Job};
+use quorate_core::machine::replica::{self, CacheBudget, Offloader};
+use quorate_core::protocol::interface::Input;
+use quorate_core::store::mvcc::View;
 use quorate_core::testing::{Random, TestDisk};
 use quorate_sim_threads::scheduler::{exercises, fail, spawn, yield_now};
 

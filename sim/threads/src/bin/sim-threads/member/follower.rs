@@ -3,12 +3,14 @@
 use std::num::NonZeroUsize;
 
 use bytes::Bytes;
-use quorate_core::checkpoint::{Job, MemberRecord, SnapshotFileWriter};
-use quorate_core::internal::interface::{Config, Input, Output, Request};
-use quorate_core::node::{Node, Recovered};
-use quorate_core::replica::{self, Opened, Replica, Work};
+use quorate_core::files::checkpoint::{Job, MemberRecord, SnapshotFileWriter};
+use quorate_core::files::wal;
+use quorate_core::machine::node::{Node, Recovered};
+use quorate_core::machine::replica::{self, Opened, Replica, Work};
+use quorate_core::primitives::types::{ClusterId, Index, MemberId, Ticket, Time};
+use quorate_core::protocol::interface::{Config, Input, Output, Request};
+use quorate_core::store::lease;
 use quorate_core::testing::TestDisk;
-use quorate_core::{ClusterId, Index, MemberId, Ticket, Time, lease, wal};
 use quorate_proto::raftpb::{Message, MessageType};
 
 use super::script::{BOOTSTRAP_INDEX, Script, TERM};

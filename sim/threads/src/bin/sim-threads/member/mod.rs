@@ -15,7 +15,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::internal::interface::ROWS_PER_FLUSH;
+use quorate_core::protocol::interface::ROWS_PER_FLUSH;
 use quorate_core::testing::Random;
 use quorate_sim_threads::random::fork;
 use quorate_sim_threads::scheduler::{exercises, fail, sleep, wait_until, yield_now};

@@ -9,7 +9,7 @@ use std::fmt::Debug;
 use std::ops::RangeInclusive;
 
 use prost::Message as _;
-use quorate_core::mvcc::Row;
+use quorate_core::store::mvcc::Row;
 use quorate_sim_threads::scheduler::{fail, stalls_of_others, wait_until};
 
 use super::script::{BOOTSTRAP_INDEX, Script, State};

@@ -4,10 +4,11 @@ use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use prost::Message as _;
-use quorate_core::auth::{AuthView, Identity};
-use quorate_core::mvcc::{HashKv, RangeCursor, Row, StreamedListing, View};
+use quorate_core::primitives::error::RequestError;
+use quorate_core::primitives::types::Revision;
+use quorate_core::state::auth::{AuthView, Identity};
+use quorate_core::store::mvcc::{HashKv, RangeCursor, Row, StreamedListing, View};
 use quorate_core::testing::Random;
-use quorate_core::{RequestError, Revision};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_sim_threads::random::fork;

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-use quorate_core::mvcc::View;
+use quorate_core::store::mvcc::View;
+use quorate_core::store::watch::{HubConfig, NO_WATCH};
 use quorate_core::testing::Random;
-use quorate_core::watch::{HubConfig, NO_WATCH};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::mvccpb::event::EventType;

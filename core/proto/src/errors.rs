@@ -8,7 +8,7 @@ pub fn without_prefix(text: &str) -> &str {
     text.strip_prefix(PREFIX).unwrap_or(text)
 }
 
-// `rpctypes` in etcd 3.7. `quorate_core::RequestError` gives the cause and the gRPC code of each.
+// `rpctypes` in etcd 3.7. `quorate_core::primitives::error::RequestError` gives the cause and the gRPC code of each.
 pub const EMPTY_KEY: &str = "etcdserver: key is not provided";
 pub const KEY_NOT_FOUND: &str = "etcdserver: key not found";
 pub const VALUE_PROVIDED: &str = "etcdserver: value is provided";
