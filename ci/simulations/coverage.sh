@@ -39,7 +39,7 @@ export LLVM_PROFILE_FILE=$out/profiles/%p.profraw
 "$llvm/llvm-profdata" merge --sparse --output "$out/merged.profdata" "$out"/profiles/*.profraw
 # Test support, injected bugs and the aliases for old names are not part of the server.
 "$llvm/llvm-cov" export --format=lcov --instr-profile "$out/merged.profdata" "$simulator" \
-    --ignore-filename-regex='/(sim|proto)/src/|^/rustc/|/core/src/(testing/|bugs/|compat/|machine/node/compat\.rs)' >"$out/lcov.info"
+    --ignore-filename-regex='/(sim|proto)/src/|^/rustc/|/core/src/(testing|bugs)/' >"$out/lcov.info"
 
 echo
 echo "Lines that did not run:"

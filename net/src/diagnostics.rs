@@ -1,5 +1,5 @@
 //! The protobuf messages of `quorate.Diagnostics`, which `docs/reference/diagnostics.md` specifies.
-//! These Rust types are internal, and can change in any release.
+#![expect(missing_docs, reason = "that page describes every field")]
 
 use prost::Message;
 use quorate_client::raw::{CallKind, Rpc};

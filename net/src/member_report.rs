@@ -1,5 +1,6 @@
 //! The protobuf messages of `quorate.Diagnostics/Member`, which `docs/reference/diagnostics.md`
 //! specifies.
+#![expect(missing_docs, reason = "plain protobuf messages")]
 
 use prost::Message;
 use quorate_client::raw::{CallKind, Rpc};

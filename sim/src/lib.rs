@@ -9,7 +9,7 @@
 //! | Describe a cluster, its workload and its faults | [`scenario`], which resolves to [`options`], [`load`] and [`plan`] |
 //! | Run a seed or a scenario against all properties in [`check`] | [`run`] |
 //!
-//! The other modules are internals of the `quorate-sim` binary. `docs/architecture.md` lists them.
+//! All other modules are internal to Quorate, and can change in any release.
 //!
 //! # Example
 //! An acknowledged write survives a power loss on every machine:
@@ -45,9 +45,6 @@ pub mod scenario;
 pub mod search;
 
 // The short names that the manual shows.
-pub use self::case::load;
-pub use self::case::options;
-pub use self::case::plan;
-pub use self::engine::check;
-pub use self::engine::run;
+pub use self::case::{load, options, plan};
+pub use self::engine::{check, run};
 pub use self::oracle::history;

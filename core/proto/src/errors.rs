@@ -1,4 +1,5 @@
 //! etcd's error texts. Clients and peers match them literally, so they are part of the protocol.
+#![expect(missing_docs, reason = "each constant is its own text")]
 
 /// The start of every text in etcd's `rpctypes` package.
 pub const PREFIX: &str = "etcdserver: ";
@@ -8,7 +9,7 @@ pub fn without_prefix(text: &str) -> &str {
     text.strip_prefix(PREFIX).unwrap_or(text)
 }
 
-// `rpctypes` in etcd 3.7. `quorate_core::primitives::error::RequestError` gives the cause and the gRPC code of each.
+// `rpctypes` in etcd 3.7. The core's `RequestError` gives the cause and the gRPC code of each.
 pub const EMPTY_KEY: &str = "etcdserver: key is not provided";
 pub const KEY_NOT_FOUND: &str = "etcdserver: key not found";
 pub const VALUE_PROVIDED: &str = "etcdserver: value is provided";

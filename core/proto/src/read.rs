@@ -102,6 +102,7 @@ pub trait Fields: Message + Default {
 /// The expected protobuf encoding of a field. The `List` variants stand for repeated numeric
 /// fields, which are accepted in both packed and unpacked form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the variants are protobuf's wire types")]
 pub enum Wire {
     Unknown,
     Varint,

@@ -16,6 +16,7 @@ const LATENESS_MIN: Duration = Duration::from_millis(180);
 /// The results of the probes of one peer in the last minute.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ProbeSummary {
+    /// The probed peer.
     pub member: MemberId,
     /// The number of consecutive probes that could not use a new connection, or reached another
     /// server on one.

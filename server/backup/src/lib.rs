@@ -21,8 +21,7 @@
 //! what a restore reads, and [`Restore`] replays it. All four are sans-IO. An [`ObjectStore`]
 //! performs the IO: `BackupTarget`, from the default feature `storage`, or the simulator's.
 //!
-//! This crate is internal to Quorate, and its items are hidden from rustdoc. Applications use
-//! `quorate-client`, `quorate_server::embed` and `quorate-sim`.
+//! This crate is internal to Quorate, and can change in any release.
 //!
 //! # Example
 //!

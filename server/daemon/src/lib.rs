@@ -3,8 +3,7 @@
 //!
 //! This crate does not depend on the role of the process.
 //!
-//! This crate is internal to Quorate, and its items are hidden from rustdoc. Applications use
-//! `quorate-client`, `quorate_server::embed` and `quorate-sim`.
+//! This crate is internal to Quorate, and can change in any release.
 //!
 //! # Example
 //!

@@ -10,8 +10,7 @@
 //!
 //! This crate is pure: it never reads files or environment variables, prints, or exits the process.
 //!
-//! This crate is internal to Quorate, and its items are hidden from rustdoc. Applications use
-//! `quorate-client`, `quorate_server::embed` and `quorate-sim`.
+//! This crate is internal to Quorate, and can change in any release.
 #![forbid(unsafe_code)]
 
 pub mod changes;

@@ -14,7 +14,6 @@ use std::path::Path;
 /// - The hash function that the simulator uses for its own random choices.
 const PATHS: &[&str] = &[
     "bugs",
-    "compat",
     "files/checkpoint/bolt/check.rs",
     "files/checkpoint/bolt/checksum.rs",
     "files/checkpoint/error.rs",

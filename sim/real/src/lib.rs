@@ -20,8 +20,7 @@
 //! assert!(results.iter().any(Result::is_err));
 //! ```
 //!
-//! This crate is internal to Quorate, and its items are hidden from rustdoc. Applications use
-//! `quorate-client`, `quorate_server::embed` and `quorate-sim`.
+//! This crate is internal to Quorate, and can change in any release.
 #![forbid(unsafe_code)]
 
 pub mod cluster;

@@ -290,7 +290,7 @@ fn find_entry_points(
         let is_public = is_ident(words[0], "pub") && matches!(words[1], TokenTree::Ident(_));
         match words[at].to_string().as_str() {
             // These modules hold old names, injected bugs and test support.
-            "mod" if ["compat", "released", "bugs", "testing"].contains(&name.as_str()) => {}
+            "mod" if ["bugs", "testing"].contains(&name.as_str()) => {}
             // Public paths omit the layer.
             "mod" if owner.is_empty() && crate::layers::of("core").contains(&name) => {
                 find_entry_points(&body, owner, false, found);

@@ -271,13 +271,9 @@ impl ImportGraph {
             None => self.reexports.get(name).map_or(ROOT, String::as_str),
         };
         let user = scope.module.first().map_or(ROOT, String::as_str);
-        // Ignore imports from two modules:
-        //
-        // - `compat` holds aliases for old public names. Other modules re-export these aliases but
-        //   never use them.
-        // - `bugs` holds the bugs that the simulator can inject. It depends on the modules that
-        //   call it, but this cycle is harmless because normal builds omit the bugs.
-        if used != user && !["compat", "bugs"].contains(&used) {
+        // `bugs` holds the bugs that the simulator can inject. It depends on the modules that call
+        // it, but this cycle is harmless because normal builds omit the bugs.
+        if used != user && used != "bugs" {
             self.edges
                 .entry((user.to_owned(), used.to_owned()))
                 .or_insert_with(|| scope.file.to_path_buf());

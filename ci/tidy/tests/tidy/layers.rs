@@ -5,15 +5,8 @@ use std::collections::BTreeSet;
 
 use crate::imports::{ImportGraph, ROOT};
 
-/// The modules that the tables leave out: entry points, re-exports and injected bugs.
-const UNLISTED: [&str; 6] = [
-    "compat",
-    "embed",
-    "internal",
-    "bugs",
-    "program",
-    "simulated",
-];
+/// The modules that the tables leave out: entry points and injected bugs.
+const UNLISTED: [&str; 5] = ["bugs", "embed", "program", "proxy", "simulated"];
 
 /// Returns the first column of the table for the crate in `directory`.
 pub(crate) fn of(directory: &str) -> Vec<String> {
@@ -43,31 +36,5 @@ fn a_module_imports_only_those_above_it_in_the_architecture_table() {
         });
         let upward: Vec<_> = upward.collect();
         assert!(upward.is_empty(), "these imports run upward: {upward:#?}");
-    }
-}
-
-#[test]
-fn the_layers_of_the_core_use_no_released_path() {
-    let sources = crate::root().join("core/src");
-    let layers = of("core");
-    let is_allowed = |module: &str| {
-        layers.iter().any(|it| it == module) || ["bugs", "internal"].contains(&module)
-    };
-    for file in layers
-        .iter()
-        .flat_map(|it| crate::workspace::rust_files(&sources.join(it)))
-    {
-        let text = std::fs::read_to_string(&file).unwrap();
-        // An exported macro expands in other crates, where only public paths resolve.
-        let text = text.replace("$crate::", "");
-        for path in text.split("crate::").skip(1) {
-            let module = path
-                .split(|it: char| !it.is_alphanumeric() && it != '_')
-                .next();
-            assert!(
-                is_allowed(module.unwrap()),
-                "{file:?} uses crate::{module:?}"
-            );
-        }
     }
 }

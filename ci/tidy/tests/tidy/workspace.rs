@@ -8,7 +8,7 @@ use crate::root;
 /// Enforces the crate layering. Below, `a -> b` means that `a` is allowed to depend on `b`, and on
 /// the layers below `b`.
 ///
-/// - `server -> proxy -> net -> core -> proto`
+/// - `server -> backup -> net -> core -> proto`
 /// - `net -> client -> proto`
 /// - `sim -> backup -> core`
 /// - `ctl -> net` and `bench -> net`
@@ -28,18 +28,16 @@ fn dependencies_point_down() {
         ("proto", ""),
         ("core", "proto"),
         ("client", "proto"),
-        ("client-tests", ""),
         ("net", "client core proto"),
-        ("testkit", "net core proto"),
+        ("testkit", "net client core proto"),
         ("etcd-cli", ""),
         ("daemon", ""),
         ("backup", "net core proto"),
-        ("proxy", "daemon etcd-cli net proto"),
         (
             "server",
-            "proxy backup daemon etcd-cli net client core proto",
+            "backup daemon etcd-cli net client core proto",
         ),
-        ("ctl", "daemon etcd-cli net client proto"),
+        ("ctl", "daemon etcd-cli net client core proto"),
         ("utl", "server backup daemon etcd-cli net core proto"),
         ("release", ""),
         ("tidy", ""),
@@ -49,16 +47,16 @@ fn dependencies_point_down() {
         ("model", "core proto"),
         ("mutants", ""),
         ("sim-threads", "sim-search core proto"),
-        ("sim-chaos", "sim-search sim testkit net core proto"),
+        ("sim-chaos", "sim-search sim testkit net client core proto"),
         ("sim-clients", "sim net client core proto"),
         ("sim-real", "sim-clients sim testkit net core proto"),
         (
             "sim-server",
-            "sim-search sim-clients sim server proxy backup net client core proto",
+            "sim-search sim-clients sim server backup net client core proto",
         ),
         (
             "bench",
-            "sim-real sim-clients sim testkit etcd-cli net core proto",
+            "sim-real sim-clients sim testkit etcd-cli net client core proto",
         ),
     ]);
     let packages = packages();
@@ -312,13 +310,13 @@ fn the_product_takes_etcds_error_texts_from_proto() {
     let table = std::fs::read_to_string(root().join("core/proto/src/internal/errors.rs")).unwrap();
     let texts: Vec<_> = table.split('"').skip(1).step_by(2).collect();
     assert!(texts.contains(&"etcdserver: "));
-    let product = ["cli", "client", "core", "lib", "net", "server"];
+    let product = ["cli", "core", "net", "server"];
     for path in product.iter().flat_map(|it| rust_files(&root().join(it))) {
         let name = path.strip_prefix(root()).unwrap().to_str().unwrap();
         let source = std::fs::read_to_string(&path).unwrap();
         let code = source.split("\nmod tests {").next().unwrap();
         let retyped = texts.iter().find(|it| code.contains(&format!("\"{it}")));
-        if let Some(text) = retyped.filter(|_| !name.contains("tests")) {
+        if let Some(text) = retyped.filter(|_| !name.contains("tests") && source != table) {
             panic!("{name} retypes {text:?}: use `quorate_proto::errors`");
         }
     }

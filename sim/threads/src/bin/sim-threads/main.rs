@@ -49,10 +49,6 @@ mod clock {
     }
 }
 
-mod compat {
-    pub(crate) mod model {}
-}
-
 mod state {
     use std::sync::atomic::AtomicU64;
 
