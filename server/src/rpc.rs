@@ -125,7 +125,7 @@ struct RpcInfo {
 
 /// The streaming type of a gRPC method, which is the `grpc_type` label in metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MethodType {
+pub(crate) enum MethodType {
     /// One request and one response.
     Unary,
     /// One request and a stream of responses.

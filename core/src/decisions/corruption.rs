@@ -240,7 +240,7 @@ pub struct InitialHash {
 ///    therefore have reported a revision above that of `second`.
 ///
 /// The caller should raise an alarm for the earliest finding that indicates corruption.
-pub fn compare_with_leader(
+pub(crate) fn compare_with_leader(
     leader: MemberId,
     first: InitialHash,
     second: MemberHash,
@@ -297,7 +297,7 @@ pub enum CompactionAgreement {
 }
 
 /// Compares the hashes that the members computed while running the same compaction.
-pub fn compare_compaction(
+pub(crate) fn compare_compaction(
     leader: MemberId,
     own: HashKv,
     peers: &[PeerHash],

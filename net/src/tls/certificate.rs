@@ -43,7 +43,7 @@ impl PeerCertificate {
 
     /// Returns whether the certificate is valid for `host`. As in Go, only the subject alternative
     /// names are matched, never the common name.
-    pub fn is_for_host(&self, host: &str) -> bool {
+    pub(crate) fn is_for_host(&self, host: &str) -> bool {
         let bare = host
             .strip_prefix('[')
             .and_then(|host| host.strip_suffix(']'));
@@ -57,7 +57,7 @@ impl PeerCertificate {
     }
 
     /// Returns whether the certificate is valid for the IP address.
-    pub fn is_for_address(&self, address: IpAddr) -> bool {
+    pub(crate) fn is_for_address(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         self.addresses
             .iter()

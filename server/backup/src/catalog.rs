@@ -106,7 +106,7 @@ impl Cluster {
     ///
     /// Deleting the objects is safe only if all of the cluster's timelines (Raft log backups) come
     /// from the same Raft log. The caller must ensure that.
-    pub fn expired_objects(&self, now: Moment, retention: Duration) -> Vec<&Object> {
+    pub(crate) fn expired_objects(&self, now: Moment, retention: Duration) -> Vec<&Object> {
         let timelines: Vec<_> = self.timelines.iter().collect();
         expired(&timelines, now, retention, Duration::MAX)
     }
@@ -161,7 +161,7 @@ pub(crate) fn expired<'a>(
 impl Timeline {
     /// Returns the directory for a new timeline (the backup of one Raft log). The name starts with
     /// the time, so the newest timeline sorts last.
-    pub fn new_path(cluster: u64, member: u64, now: Moment) -> String {
+    pub(crate) fn new_path(cluster: u64, member: u64, now: Moment) -> String {
         let cluster = cluster_path(cluster);
         format!("{cluster}/{}-{member:x}", now.to_name())
     }
@@ -193,7 +193,7 @@ impl Timeline {
     /// Returns the contiguous log segments that follow Raft index `index`. If there is a gap after
     /// these segments, and more segments exist beyond the gap, also returns the first missing
     /// index.
-    pub fn segments_after(&self, index: u64) -> (Vec<&Object>, Option<u64>) {
+    pub(crate) fn segments_after(&self, index: u64) -> (Vec<&Object>, Option<u64>) {
         let mut next = index + 1;
         let mut following = Vec::new();
         for segment in &self.segments {

@@ -18,7 +18,7 @@ use super::keys::Keys;
 
 /// Signs and verifies tokens.
 #[derive(Debug)]
-pub struct Jwt {
+pub(crate) struct Jwt {
     pub(super) keys: Keys,
     pub(super) ttl: Duration,
 }

@@ -18,7 +18,7 @@ use quorate_core::primitives::types::Index;
 use quorate_core::state::auth::{AuthView, Identity, TokenChange};
 
 pub(crate) use self::keys::KeyId;
-pub use self::options::{AuthOptionsError, TokenKind};
+pub(crate) use self::options::{AuthOptionsError, TokenKind};
 pub(crate) use self::password::{PasswordHasher, stored_hash};
 use self::tokens::SimpleTokens;
 use crate::config::Config;
@@ -29,7 +29,7 @@ const TOKEN_PREFIX_LEN: usize = 16;
 
 /// Maps credentials (passwords and tokens) to users.
 #[derive(Debug)]
-pub struct Authenticator {
+pub(crate) struct Authenticator {
     /// The currently applied users, roles and permissions.
     pub(crate) rules: AuthView,
     /// Hashes and verifies passwords.

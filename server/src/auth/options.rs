@@ -12,7 +12,7 @@ const DEFAULT_JWT_TTL: Duration = Duration::from_secs(300);
 
 /// The type of auth token that a member issues.
 #[derive(Debug)]
-pub enum TokenKind {
+pub(crate) enum TokenKind {
     /// A random string that each member stores in memory.
     Simple,
     /// A signed JSON Web Token.
@@ -23,7 +23,7 @@ pub enum TokenKind {
 
 /// An invalid `--auth-token` value. The messages match etcd's where it has an equivalent.
 #[derive(Debug, thiserror::Error)]
-pub enum AuthOptionsError {
+pub(crate) enum AuthOptionsError {
     /// The value does not have the form `kind,name=value,…`, or names an unknown token type.
     #[error("auth: invalid auth options")]
     Shape,
@@ -37,7 +37,7 @@ pub enum AuthOptionsError {
 
 impl TokenKind {
     /// Parses the value of `--auth-token` and loads the key files that it names.
-    pub fn parse(text: &str) -> Result<Self, AuthOptionsError> {
+    pub(crate) fn parse(text: &str) -> Result<Self, AuthOptionsError> {
         let mut parts = text.split(',');
         let kind = parts.next().unwrap_or_default();
         let mut options = BTreeMap::new();

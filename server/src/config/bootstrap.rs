@@ -34,7 +34,7 @@ impl Config {
     /// Returns the source address for outgoing peer connections: the first IP address in the
     /// advertised peer URLs that is neither loopback nor unspecified. Returns `None` unless the
     /// feature gate `SetMemberLocalAddr` is enabled.
-    pub fn member_local_address(&self) -> Option<IpAddr> {
+    pub(crate) fn member_local_address(&self) -> Option<IpAddr> {
         let urls = self.initial_advertise_peer_urls.iter();
         let mut addresses = urls.filter_map(Url::ip);
         let is_routable = |address: &IpAddr| !address.is_loopback() && !address.is_unspecified();
@@ -95,7 +95,7 @@ impl Config {
     ///
     /// # Errors
     /// Returns etcd's error message if `--initial-cluster` cannot be parsed.
-    pub fn initial_peer_urls(&self) -> Result<BTreeMap<String, Vec<Url>>, ConfigError> {
+    pub(crate) fn initial_peer_urls(&self) -> Result<BTreeMap<String, Vec<Url>>, ConfigError> {
         parse_cluster(&self.initial_cluster)
             .map_err(|reason| ConfigError(format!("error setting up initial cluster: {reason}")))
     }

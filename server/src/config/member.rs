@@ -317,7 +317,7 @@ impl Config {
     }
 
     /// Returns the minimum lease TTL in seconds: 1.5 election timeouts, rounded up.
-    pub fn min_lease_ttl(&self) -> i64 {
+    pub(crate) fn min_lease_ttl(&self) -> i64 {
         let ticks = 3 * self.election_ticks / 2;
         i64::try_from((self.heartbeat_interval * ticks).as_millis().div_ceil(1000))
             .expect("the election timeout has an upper bound")
@@ -325,7 +325,7 @@ impl Config {
 
     /// Returns how long the member may be without a leader before it cancels watches that require a
     /// leader.
-    pub fn leader_loss_timeout(&self) -> Duration {
+    pub(crate) fn leader_loss_timeout(&self) -> Duration {
         3 * self.election_timeout()
     }
 
@@ -358,7 +358,7 @@ impl Config {
     }
 
     /// Returns the directory of the checkpoint (`db`) file.
-    pub fn snap_dir(&self) -> PathBuf {
+    pub(crate) fn snap_dir(&self) -> PathBuf {
         self.data_dir.join("member").join("snap")
     }
 }

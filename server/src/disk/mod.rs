@@ -124,7 +124,7 @@ impl MmapDisk {
     }
 
     /// Disables fsync for files and directories. A power loss can then lose any file or directory.
-    pub fn without_syncs(self) -> Self {
+    pub(crate) fn without_syncs(self) -> Self {
         Self {
             fsync_enabled: false,
             ..self
@@ -133,7 +133,7 @@ impl MmapDisk {
 
     /// Makes this disk increment the counter `activity` whenever it makes progress. The counter
     /// shows whether a slow startup is still advancing or is stuck.
-    pub fn with_activity(self, activity: Activity) -> Self {
+    pub(crate) fn with_activity(self, activity: Activity) -> Self {
         Self { activity, ..self }
     }
 

@@ -17,5 +17,5 @@ pub(crate) mod snapshots;
 pub(crate) mod space;
 #[cfg(test)]
 mod tests;
-pub mod tickets;
+pub(crate) mod tickets;
 pub(crate) mod wal_writer;

@@ -7,7 +7,7 @@ use quorate_core::primitives::types::Ticket;
 
 /// Returns the index of the request ID generator that issued `ticket`, which is a request ID.
 /// `slots` is the number of generators, and must be a power of two.
-pub fn slot_of(ticket: Ticket, slots: usize) -> usize {
+pub(crate) fn slot_of(ticket: Ticket, slots: usize) -> usize {
     debug_assert!(
         slots.is_power_of_two(),
         "the number of ticket slots must be a power of two"

@@ -25,7 +25,7 @@ impl Clock {
     }
 
     /// Converts `time` to an [`Instant`]. Returns `None` for [`Time::NEVER`] or on overflow.
-    pub fn instant(&self, time: Time) -> Option<Instant> {
+    pub(crate) fn instant(&self, time: Time) -> Option<Instant> {
         if time == Time::NEVER {
             return None;
         }

@@ -21,7 +21,7 @@ pub(crate) struct ProcessStats {
 }
 
 /// Returns the soft limit on open files, if the kernel reports it.
-pub fn file_descriptor_limit() -> Option<u64> {
+pub(crate) fn file_descriptor_limit() -> Option<u64> {
     ProcessStats::read().fds_max.map(|limit| limit as u64)
 }
 

@@ -14,7 +14,7 @@
 //! As in etcd, a listener from `--listen-metrics-urls` skips every step except routing.
 
 mod compression;
-pub mod gateway;
+pub(crate) mod gateway;
 mod health;
 pub(crate) mod starting;
 
@@ -43,7 +43,7 @@ use crate::telemetry::history::History;
 use crate::telemetry::metrics::{CONTENT_TYPE, Gauges, Metrics};
 
 /// The member state and operations that the HTTP endpoints need.
-pub trait Member {
+pub(crate) trait Member {
     /// Returns the current values of the member's gauges.
     fn gauges(&self) -> Gauges;
 
@@ -70,7 +70,7 @@ pub trait Member {
 
 /// The kind of listener that received a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ListenerKind {
+pub(crate) enum ListenerKind {
     /// A plaintext listener from `--listen-client-urls` or `--listen-client-http-urls`.
     Client,
     /// A client listener with TLS. The host whitelist does not apply to it.
@@ -81,7 +81,7 @@ pub enum ListenerKind {
 
 /// The HTTP endpoints of one member. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct HttpEndpoints {
+pub(crate) struct HttpEndpoints {
     shared: Arc<Shared>,
 }
 
@@ -135,7 +135,7 @@ impl HttpEndpoints {
     }
 
     /// Handles a request for any endpoint except the JSON gateway. Ignores the request body.
-    pub async fn handle<B>(
+    pub(crate) async fn handle<B>(
         &self,
         listener: ListenerKind,
         request: &Request<B>,

@@ -40,7 +40,7 @@ pub(crate) const HANDSHAKE_RECORD: u8 = 22;
 
 /// The TLS settings of one client listener.
 #[derive(Clone, Debug)]
-pub struct ListenerTls {
+pub(crate) struct ListenerTls {
     /// The server's certificates and its rules for verifying clients.
     pub tls: ServerTls,
     /// Whether the listener also accepts plaintext connections.
@@ -51,7 +51,7 @@ pub struct ListenerTls {
 
 /// A handle for passing accepted connections to the TLS handshake thread.
 #[derive(Clone, Debug)]
-pub struct Handshakes(mpsc::Sender<PendingConnection>);
+pub(crate) struct Handshakes(mpsc::Sender<PendingConnection>);
 
 #[derive(Debug)]
 struct PendingConnection {
@@ -64,7 +64,7 @@ struct PendingConnection {
 
 impl Handshakes {
     /// Starts the handshake thread, which exits when the last handle is dropped.
-    pub fn start(threads: Vec<IoThreadSender>) -> io::Result<Self> {
+    pub(crate) fn start(threads: Vec<IoThreadSender>) -> io::Result<Self> {
         Self::start_with_vitals(threads, Arc::default())
     }
 
@@ -81,7 +81,7 @@ impl Handshakes {
     }
 
     /// Queues a connection for its handshake. Waits while the queue is full.
-    pub async fn begin(
+    pub(crate) async fn begin(
         &self,
         stream: Detached,
         remote: Remote,

@@ -9,7 +9,7 @@
 
 use std::io;
 
-pub use quorate_net::rt::Bound;
+pub(crate) use quorate_net::rt::Bound;
 
 /// Binds `host:port` in the simulated network.
 #[cfg(madsim)]
@@ -21,7 +21,7 @@ pub async fn bind(host_port: &str) -> io::Result<Bound> {
 /// Binds `host:port` as [`quorate_net::rt::listen`] does. If `reuse_port` is set, the port can be
 /// shared with other sockets that also set `SO_REUSEPORT`.
 #[cfg(not(madsim))]
-pub fn bind(host_port: &str, reuse_port: bool) -> io::Result<Bound> {
+pub(crate) fn bind(host_port: &str, reuse_port: bool) -> io::Result<Bound> {
     let mut options = quorate_net::rt::ListenOptions::default();
     options.reuse_port = reuse_port;
     quorate_net::rt::listen(host_port, options).map(Bound::Tcp)

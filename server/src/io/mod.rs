@@ -7,9 +7,9 @@
 mod connection;
 mod endpoints;
 mod exchange;
-pub mod handshakes;
+pub(crate) mod handshakes;
 mod http2;
-pub mod listener;
+pub(crate) mod listener;
 mod local_member;
 pub(crate) mod peer;
 mod stream_limit;
@@ -72,7 +72,7 @@ struct ClientIdentity {
 
 /// The protocols that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Traffic {
+pub(crate) enum Traffic {
     /// gRPC and the HTTP endpoints on the same port.
     GrpcAndHttp,
     /// Only gRPC, because HTTP is served on another port.
@@ -85,7 +85,7 @@ pub enum Traffic {
 
 /// A handle for passing accepted connections to an IO thread.
 #[derive(Clone, Debug)]
-pub struct IoThreadSender {
+pub(crate) struct IoThreadSender {
     connections: mpsc::Sender<AcceptedConnection>,
     /// The number of connections that are assigned to the thread.
     live: Arc<AtomicUsize>,
@@ -93,7 +93,7 @@ pub struct IoThreadSender {
 
 /// The handle of one running IO thread.
 #[derive(Debug)]
-pub struct IoThread {
+pub(crate) struct IoThread {
     entry: IoThreadSender,
     closing: watch::Sender<bool>,
     thread: Thread,
@@ -117,12 +117,12 @@ impl IoThread {
     }
 
     /// Returns a handle for passing connections to this thread.
-    pub fn entry(&self) -> IoThreadSender {
+    pub(crate) fn entry(&self) -> IoThreadSender {
         self.entry.clone()
     }
 
     /// Closes the thread's connections, and waits for the thread to exit.
-    pub async fn close(self) {
+    pub(crate) async fn close(self) {
         self.closing.send_replace(true);
         self.thread.join().await;
     }
@@ -130,7 +130,7 @@ impl IoThread {
 
 /// Assigns a connection to the thread with the fewest connections. Waits while that thread's queue
 /// is full.
-pub async fn assign(threads: &[IoThreadSender], stream: Detached, remote: Remote, kind: Traffic) {
+pub(crate) async fn assign(threads: &[IoThreadSender], stream: Detached, remote: Remote, kind: Traffic) {
     dispatch(threads, stream, remote, kind, ConnectionSetup::default()).await;
 }
 

@@ -7,7 +7,7 @@ use crate::auth::AuthOptionsError;
 
 /// The reason why a member failed to start, or stopped after starting.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub(crate) enum StartError {
     /// A listen address cannot be bound.
     #[error("listen {url}: {source}")]
     Listen {

@@ -30,7 +30,7 @@ pub(crate) fn is_v38_client() -> bool {
 impl ServerState {
     /// Returns a response header. As in etcd, a `revision` of 0 is replaced by the store's current
     /// revision.
-    pub fn header(&self, revision: i64) -> pb::ResponseHeader {
+    pub(crate) fn header(&self, revision: i64) -> pb::ResponseHeader {
         let revision = if revision == 0 {
             self.view.revision().0
         } else {
@@ -43,7 +43,7 @@ impl ServerState {
     }
 
     /// The header of a membership response, where etcd leaves the revision unset.
-    pub fn header_without_revision(&self) -> pb::ResponseHeader {
+    pub(crate) fn header_without_revision(&self) -> pb::ResponseHeader {
         pb::ResponseHeader {
             cluster_id: self.cluster.0,
             member_id: self.member.0,
@@ -58,7 +58,7 @@ impl ServerState {
     }
 
     /// Fills in all fields of `header`, keeping its revision if one is set.
-    pub fn fill(&self, header: &mut Option<pb::ResponseHeader>) {
+    pub(crate) fn fill(&self, header: &mut Option<pb::ResponseHeader>) {
         *header = Some(self.header(header.as_ref().map_or(0, |header| header.revision)));
     }
 }

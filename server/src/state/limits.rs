@@ -12,7 +12,7 @@ pub(crate) fn io_thread_count() -> usize {
 
 /// The limits and timeouts that all services share.
 #[derive(Clone, Debug)]
-pub struct Limits {
+pub(crate) struct Limits {
     /// `--max-request-bytes`: the maximum size of the Raft entry that a client request encodes to.
     pub request_bytes_max: usize,
     /// `--max-txn-ops`: the maximum length of each of a transaction's compare, success and failure
@@ -55,7 +55,7 @@ impl Limits {
     const RECEIVE_OVERHEAD: usize = 512 * 1024;
 
     /// Returns the maximum number of open streams per HTTP/2 connection, if there is one.
-    pub fn streams_max(&self) -> Option<u32> {
+    pub(crate) fn streams_max(&self) -> Option<u32> {
         quorate_net::http2::streams_max(self.concurrent_streams_max)
     }
 
@@ -72,7 +72,7 @@ impl Limits {
     }
 
     /// Returns the maximum size of an incoming gRPC message that the server decodes, in bytes.
-    pub fn receive_bytes_max(&self) -> usize {
+    pub(crate) fn receive_bytes_max(&self) -> usize {
         self.request_bytes_max + Self::RECEIVE_OVERHEAD
     }
 }

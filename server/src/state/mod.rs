@@ -35,11 +35,11 @@ use tokio::sync::{Semaphore, watch};
 pub(crate) use self::headers::{is_v38_client, with_client_version};
 pub(crate) use self::holdings::HeldWatches;
 use self::holdings::Holdings;
-pub use self::limits::Limits;
+pub(crate) use self::limits::Limits;
 pub(crate) use self::limits::io_thread_count;
 use self::prefix_quotas::PrefixQuotas;
 pub(crate) use self::settings::SharedSettings;
-pub use self::watch_counts::WatchCounts;
+pub(crate) use self::watch_counts::WatchCounts;
 pub(crate) use self::watch_counts::WatchGauges;
 use crate::admission::Gates;
 use crate::auth::Authenticator;
@@ -56,7 +56,7 @@ const COLD_READS_MAX: usize = 32;
 
 /// The shared, read-mostly state of a running member.
 #[derive(Debug)]
-pub struct ServerState {
+pub(crate) struct ServerState {
     /// This member's ID.
     pub member: MemberId,
     /// The ID of the cluster.
@@ -121,7 +121,7 @@ pub struct ServerState {
 
 /// The size and hash of a checkpoint. All fields are zero until the first checkpoint is written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CheckpointInfo {
+pub(crate) struct CheckpointInfo {
     /// The file size in bytes.
     pub bytes: u64,
     /// The CRC-32C of the bbolt buckets, keys and values in the checkpoint.
@@ -134,7 +134,7 @@ impl ServerState {
         clippy::too_many_arguments,
         reason = "the arguments all have distinct types"
     )]
-    pub fn new(
+    pub(crate) fn new(
         metadata: Metadata,
         limits: Limits,
         view: View,
@@ -188,13 +188,13 @@ impl ServerState {
     }
 
     /// Sets the tracer that exports a distributed tracing span for each RPC.
-    pub fn with_spans(self, spans: Option<CallTracer>) -> Self {
+    pub(crate) fn with_spans(self, spans: Option<CallTracer>) -> Self {
         Self { spans, ..self }
     }
 
     /// Makes a new Raft status visible to all threads. Only the code that drives the Raft node
     /// calls this.
-    pub fn publish(&self, status: Status) {
+    pub(crate) fn publish(&self, status: Status) {
         if self.leader() != status.leader {
             self.leader_sender.send_replace(status.leader);
         }
@@ -203,7 +203,7 @@ impl ServerState {
     }
 
     /// Returns the Raft node's status, as last published to the server's other threads.
-    pub fn status(&self) -> Arc<Status> {
+    pub(crate) fn status(&self) -> Arc<Status> {
         Arc::clone(&self.status.borrow())
     }
 
@@ -214,7 +214,7 @@ impl ServerState {
     }
 
     /// Subscribes to status changes.
-    pub fn watch_status(&self) -> watch::Receiver<Arc<Status>> {
+    pub(crate) fn watch_status(&self) -> watch::Receiver<Arc<Status>> {
         self.status.subscribe()
     }
 
@@ -228,7 +228,7 @@ impl ServerState {
     }
 
     /// The leader, if this member knows one.
-    pub fn leader(&self) -> Option<MemberId> {
+    pub(crate) fn leader(&self) -> Option<MemberId> {
         match self.leader.load(Ordering::Acquire) {
             0 => None,
             id => Some(MemberId(id)),
@@ -236,7 +236,7 @@ impl ServerState {
     }
 
     /// Returns whether this member is a learner, which rejects most RPCs.
-    pub fn is_learner(&self) -> bool {
+    pub(crate) fn is_learner(&self) -> bool {
         self.learner.load(Ordering::Acquire)
     }
 
@@ -270,7 +270,7 @@ impl ServerState {
     }
 
     /// Returns the size and hash of the latest checkpoint that this process has recorded.
-    pub fn checkpoint(&self) -> CheckpointInfo {
+    pub(crate) fn checkpoint(&self) -> CheckpointInfo {
         *lock(&self.checkpoint)
     }
 
@@ -287,7 +287,7 @@ impl ServerState {
     }
 
     /// Returns the watch gauges, aggregated over all event loops.
-    pub fn watch_counts(&self) -> WatchCounts {
+    pub(crate) fn watch_counts(&self) -> WatchCounts {
         let mut counts = WatchCounts::default();
         for gauges in &*lock(&self.watches) {
             counts.streams += gauges.streams.load(Ordering::Relaxed);

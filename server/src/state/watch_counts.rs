@@ -15,7 +15,7 @@ pub(crate) struct WatchGauges {
 
 /// The watch gauges, aggregated over all event loops.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct WatchCounts {
+pub(crate) struct WatchCounts {
     /// The number of open watch streams.
     pub streams: u64,
     /// The number of watches on all streams.

@@ -14,7 +14,7 @@ use crate::host::lock;
 
 /// Tracks the run-queue delay of the latency-critical threads.
 #[derive(Debug, Default)]
-pub struct CpuWaits(Mutex<Vec<WatchedThread>>);
+pub(crate) struct CpuWaits(Mutex<Vec<WatchedThread>>);
 
 #[derive(Debug)]
 struct WatchedThread {
@@ -27,7 +27,7 @@ struct WatchedThread {
 
 /// A thread's scheduler statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Usage {
+pub(crate) struct Usage {
     /// The time that the thread spent running.
     pub ran: Duration,
     /// The time that the thread was runnable but waiting for a CPU.
@@ -41,7 +41,7 @@ const WAITED_MIN: Duration = Duration::from_millis(250);
 impl Usage {
     /// Returns the fraction of its runnable time that the thread spent waiting, or 0 if the wait is
     /// negligible.
-    pub fn wait_ratio(self) -> f64 {
+    pub(crate) fn wait_ratio(self) -> f64 {
         if self.waited < WAITED_MIN {
             return 0.0;
         }
@@ -76,7 +76,7 @@ impl Usage {
 impl CpuWaits {
     /// Starts measuring how long the calling thread waits for a CPU, and reports the result under
     /// `name`. Does nothing under madsim, or if the kernel provides no scheduler statistics.
-    pub fn watch(&self, name: &'static str) {
+    pub(crate) fn watch(&self, name: &'static str) {
         let Ok(schedstat) = crate::host::platform::open_proc("/proc/thread-self/schedstat") else {
             return;
         };
@@ -90,7 +90,7 @@ impl CpuWaits {
     }
 
     /// Returns each thread's statistics over the last minute.
-    pub fn last_minute(&self) -> Vec<(&'static str, Usage)> {
+    pub(crate) fn last_minute(&self) -> Vec<(&'static str, Usage)> {
         let threads = lock(&self.0);
         let sum = |thread: &WatchedThread| {
             thread
@@ -106,7 +106,7 @@ impl CpuWaits {
     }
 
     /// Returns each thread's statistics since it started.
-    pub fn totals(&self) -> Vec<(&'static str, Usage)> {
+    pub(crate) fn totals(&self) -> Vec<(&'static str, Usage)> {
         let threads = lock(&self.0);
         threads
             .iter()

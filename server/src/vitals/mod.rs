@@ -20,12 +20,12 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 
 pub(crate) use self::availability::SharedAvailability;
-pub use self::cpu::CpuWaits;
+pub(crate) use self::cpu::CpuWaits;
 pub(crate) use self::crashes::INSTABILITY_WINDOW;
 pub(crate) use self::repair::Repair;
 pub(crate) use self::space::{SharedSpace, Spool};
-pub use self::start::{Activity, Phase, STARTUP_STALL_TIMEOUT, StartupProgress};
-pub use self::syncs::SyncLatency;
+pub(crate) use self::start::{Activity, Phase, STARTUP_STALL_TIMEOUT, StartupProgress};
+pub(crate) use self::syncs::SyncLatency;
 pub(crate) use self::tls::TlsFiles;
 pub(crate) use self::watchdog::Watchdog;
 use crate::host::lock;
@@ -35,7 +35,7 @@ const SAMPLES_PER_MINUTE: usize = 60;
 
 /// The health indicators of one member.
 #[derive(Debug, Default)]
-pub struct Vitals {
+pub(crate) struct Vitals {
     /// The progress of startup.
     pub start: StartupProgress,
     /// The latency of WAL syncs.
@@ -54,7 +54,7 @@ pub struct Vitals {
 
 /// The validity period of a certificate that the member presents or trusts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Certificate {
+pub(crate) struct Certificate {
     /// `client` or `peer` for the kind of connection, with the suffix `-ca` for a trusted CA.
     pub side: &'static str,
     /// The start of the validity period, in Unix seconds.
@@ -66,7 +66,7 @@ pub struct Certificate {
 impl Vitals {
     /// Returns the validity periods of the member's certificates, as of the last periodic check of
     /// the certificate files.
-    pub fn certificates(&self) -> Vec<Certificate> {
+    pub(crate) fn certificates(&self) -> Vec<Certificate> {
         lock(&self.certificates).clone()
     }
 

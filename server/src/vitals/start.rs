@@ -9,11 +9,11 @@ use crate::host::lock;
 
 /// If startup makes no disk progress for this long, the member is considered stuck and `/livez`
 /// fails.
-pub const STARTUP_STALL_TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const STARTUP_STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A phase of startup. The variants are in chronological order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Phase {
+pub(crate) enum Phase {
     /// Waiting for the lock on the data directory. Another process might still hold that lock.
     Directory,
     /// Reading the WAL.
@@ -30,7 +30,7 @@ pub enum Phase {
 
 impl Phase {
     /// Returns the phase's label in metrics.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Directory => "directory",
             Self::Log => "log",
@@ -41,7 +41,7 @@ impl Phase {
     }
 
     /// Returns a human-readable description of the phase.
-    pub fn description(self) -> &'static str {
+    pub(crate) fn description(self) -> &'static str {
         match self {
             Self::Directory => "opening the data directory",
             Self::Log => "reading the WAL",
@@ -76,7 +76,7 @@ impl Activity {
 /// The progress of a member's startup. Each point in time is a reading of `clock::stopwatch`, the
 /// monotonic clock that the whole process shares.
 #[derive(Debug, Default)]
-pub struct StartupProgress {
+pub(crate) struct StartupProgress {
     /// A counter that increases whenever disk I/O makes progress. It is used to detect a stalled
     /// startup.
     pub activity: Activity,
@@ -97,7 +97,7 @@ struct Phases {
 
 impl StartupProgress {
     /// Ends the current phase and starts `phase`.
-    pub fn enter(&self, phase: Phase) {
+    pub(crate) fn enter(&self, phase: Phase) {
         self.enter_at(phase, stopwatch());
     }
 
@@ -107,12 +107,12 @@ impl StartupProgress {
     }
 
     /// Returns the phases entered so far, each with its duration.
-    pub fn phase_durations(&self) -> Vec<(Phase, Duration)> {
+    pub(crate) fn phase_durations(&self) -> Vec<(Phase, Duration)> {
         self.durations_at(stopwatch())
     }
 
     /// Returns the current phase and how long it has lasted, or `None` once startup has finished.
-    pub fn current_phase(&self, now: Duration) -> Option<(Phase, Duration)> {
+    pub(crate) fn current_phase(&self, now: Duration) -> Option<(Phase, Duration)> {
         let phases = lock(&self.phases);
         let (phase, started) = *phases.started.last().filter(|_| phases.ended.is_none())?;
         Some((phase, now.saturating_sub(started)))
@@ -120,7 +120,7 @@ impl StartupProgress {
 
     /// Returns the time since the disk last made progress, counting only the current startup phase.
     /// Returns zero in a phase that waits for other members, and after startup.
-    pub fn stuck_for(&self, now: Duration) -> Duration {
+    pub(crate) fn stuck_for(&self, now: Duration) -> Duration {
         let count = self.activity.count();
         let mut phases = lock(&self.phases);
         if phases.last_activity_count != count {

@@ -12,7 +12,7 @@ use crate::host::lock;
 /// The latency of WAL syncs, as reported by the WAL thread. The methods take the current time as a
 /// `Duration`, and all callers must measure it from the same starting point.
 #[derive(Debug, Default)]
-pub struct SyncLatency {
+pub(crate) struct SyncLatency {
     /// The start time of the sync in flight, in nanoseconds, or 0 if no sync is in flight. The
     /// stored time is increased by 1, so that a start time of 0 is not mistaken for "no sync".
     started: AtomicU64,
@@ -24,19 +24,19 @@ pub struct SyncLatency {
 
 impl SyncLatency {
     /// Records the start of a sync.
-    pub fn begin(&self, now: Duration) {
+    pub(crate) fn begin(&self, now: Duration) {
         self.started.store(nanoseconds(now) + 1, Ordering::Relaxed);
     }
 
     /// Records the end of the sync in flight.
-    pub fn end(&self, now: Duration) {
+    pub(crate) fn end(&self, now: Duration) {
         let took = nanoseconds(self.in_flight(now));
         self.longest.fetch_max(took, Ordering::Relaxed);
         self.started.store(0, Ordering::Relaxed);
     }
 
     /// Returns how long the current sync has been running, or zero if there is none.
-    pub fn in_flight(&self, now: Duration) -> Duration {
+    pub(crate) fn in_flight(&self, now: Duration) -> Duration {
         match self.started.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
             started => now.saturating_sub(Duration::from_nanos(started - 1)),
@@ -45,7 +45,7 @@ impl SyncLatency {
 
     /// Returns the duration of the slowest WAL sync in the last minute, including a sync that is
     /// still in progress.
-    pub fn longest(&self, now: Duration) -> Duration {
+    pub(crate) fn longest(&self, now: Duration) -> Duration {
         let window = lock(&self.window);
         let latest = Duration::from_nanos(self.longest.load(Ordering::Relaxed));
         let window = window.iter().copied().max().unwrap_or_default();

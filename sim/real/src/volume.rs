@@ -17,7 +17,7 @@ pub fn create(disk: &Path) -> Result<(), String> {
 }
 
 /// Resizes a volume so that `free_bytes` are free. `None` restores its normal size.
-pub fn set_free_space(disk: &Path, free_bytes: Option<u64>) -> Result<(), String> {
+pub(crate) fn set_free_space(disk: &Path, free_bytes: Option<u64>) -> Result<(), String> {
     let Some(free_bytes) = free_bytes else {
         return mount(disk, &format!("remount,size={DISK_BYTES}"));
     };

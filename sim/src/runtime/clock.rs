@@ -85,7 +85,7 @@ impl Clock {
     }
 
     /// Sets the monotonic clock's rate from `now_ns` on. A rate of 1,000,000 means no drift.
-    pub fn set_rate(&mut self, now_ns: u64, rate: u64) {
+    pub(crate) fn set_rate(&mut self, now_ns: u64, rate: u64) {
         assert!(
             rate > 0,
             "the rate must be positive; use `freeze` to stop a clock"
@@ -111,7 +111,7 @@ impl Clock {
     }
 
     /// Restarts a frozen monotonic clock from the reading at which it stopped.
-    pub fn thaw(&mut self, now_ns: u64) {
+    pub(crate) fn thaw(&mut self, now_ns: u64) {
         if self.is_frozen {
             self.true_ns = now_ns;
             self.is_frozen = false;
@@ -119,13 +119,13 @@ impl Clock {
     }
 
     /// Moves the wall clock forward, or backward if `by_ms` is negative.
-    pub fn jump_wall(&mut self, by_ms: i64) {
+    pub(crate) fn jump_wall(&mut self, by_ms: i64) {
         self.wall_offset_ms += by_ms;
     }
 
     /// Resets the wall clock to the time that it showed at the start of the run. This simulates
     /// rebooting a machine that has no battery-backed clock.
-    pub fn reset_wall(&mut self, now_ns: u64) {
+    pub(crate) fn reset_wall(&mut self, now_ns: u64) {
         self.wall_offset_ms = self.initial_wall_offset_ms - (now_ns / 1_000_000) as i64;
     }
 

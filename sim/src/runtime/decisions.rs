@@ -41,7 +41,7 @@ pub struct RandomSources(u32);
 
 /// Maps the name of each source of randomness, as written in scenario files, to the random streams
 /// that the name covers. A stream is identified by its `Purpose`.
-pub const SOURCES: &[(&str, &[Purpose])] = &[
+pub(crate) const SOURCES: &[(&str, &[Purpose])] = &[
     ("clients", &[Purpose::Client]),
     ("members", &[Purpose::Node, Purpose::Restart]),
     ("network", &[Purpose::Network]),
@@ -87,7 +87,7 @@ impl RandomSources {
 }
 
 /// Calls `run` with only the given sources of randomness enabled on this thread.
-pub fn with_random_sources<T>(sources: RandomSources, run: impl FnOnce() -> T) -> T {
+pub(crate) fn with_random_sources<T>(sources: RandomSources, run: impl FnOnce() -> T) -> T {
     let before = RANDOM_SOURCES.replace(sources);
     let result = run();
     RANDOM_SOURCES.set(before);
@@ -170,7 +170,7 @@ pub fn record<T>(seed: u64, edits: Edits, run: impl FnOnce() -> T) -> (T, Log) {
 
 /// Like [`record`], but also samples new random values during the range of simulator events that
 /// `resample` gives. The returned log lists the new values in its `edits` field.
-pub fn record_resampled<T>(
+pub(crate) fn record_resampled<T>(
     seed: u64,
     edits: Edits,
     resample: Option<Resample>,

@@ -103,7 +103,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         |_, _| true,
     )
     .map_err(|error| match error {
-        OfflineError::Open(error) if error.is_damage() => Failure::general(format!(
+        OfflineError::Open(error) if error.damage().is_some() => Failure::general(format!(
             "{error}. If no member's data is intact, run `quorateutl salvage`"
         )),
         error => Failure::general(error),

@@ -57,7 +57,7 @@ impl<D: Disk> Wal<D> {
 
     /// Releases the memory that caches the contents of WAL segments. A segment is cached when
     /// [`Wal::read_entries`] or recovery reads it.
-    pub fn release_read(&mut self) {
+    pub(crate) fn release_read(&mut self) {
         for segment in &mut self.segments {
             segment.release();
         }

@@ -316,7 +316,7 @@ impl<D: Disk> Wal<D> {
     }
 
     /// Returns the number of bytes flushed since the WAL was opened, for metrics.
-    pub fn bytes_written(&self) -> u64 {
+    pub(crate) fn bytes_written(&self) -> u64 {
         self.bytes_written
     }
 

@@ -33,7 +33,7 @@ impl LogContents {
     /// member writes a hard state after those entries, so a WAL without a hard state indicates such
     /// a crash. At that point the member had not sent any messages, so it can safely bootstrap
     /// again on this WAL.
-    pub fn is_incomplete_bootstrap(&self) -> bool {
+    pub(crate) fn is_incomplete_bootstrap(&self) -> bool {
         self.hard_state.is_empty() && self.snapshot_index == Index(0)
     }
 

@@ -129,7 +129,7 @@ impl Auth {
 
     /// Removes and returns the changes to auth tokens (new tokens and invalidations) since the last
     /// call, in the order in which they were applied.
-    pub fn take_token_changes(&mut self) -> Vec<TokenChange> {
+    pub(crate) fn take_token_changes(&mut self) -> Vec<TokenChange> {
         std::mem::take(&mut self.token_changes)
     }
 

@@ -161,7 +161,7 @@ impl Membership {
 
     /// Sets a member's published name and client URLs. Does nothing for an unknown ID, which means
     /// that the member was removed after it proposed the update.
-    pub fn set_attributes(&mut self, id: MemberId, name: String, client_urls: Vec<String>) {
+    pub(crate) fn set_attributes(&mut self, id: MemberId, name: String, client_urls: Vec<String>) {
         if let Some(member) = self.members.get_mut(&id) {
             member.name = name;
             member.client_urls = client_urls;

@@ -46,7 +46,7 @@ fn parse_semver(text: &str) -> Option<MajorMinor> {
 }
 
 /// Whether `to` is exactly one minor version below `from`.
-pub fn is_one_minor_lower(from: MajorMinor, to: MajorMinor) -> bool {
+pub(crate) fn is_one_minor_lower(from: MajorMinor, to: MajorMinor) -> bool {
     from.0 == to.0 && from.1 == to.1 + 1
 }
 
@@ -70,7 +70,7 @@ pub fn check_downgrade(
 
 /// Returns the cluster version that the leader should propose, or `None` to keep the current one.
 /// `lowest` is the lowest version among all members.
-pub fn next_cluster_version(
+pub(crate) fn next_cluster_version(
     cluster: MajorMinor,
     lowest: MajorMinor,
     downgrade: Option<&Downgrade>,

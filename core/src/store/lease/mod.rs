@@ -40,18 +40,18 @@ use schedule::Schedule;
 pub const TTL_MAX: i64 = 9_000_000_000;
 /// The maximum number of revocations of expired leases that may be in flight, that is, proposed but
 /// not yet applied.
-pub const REVOKES_IN_FLIGHT_MAX: usize = 128;
+pub(crate) const REVOKES_IN_FLIGHT_MAX: usize = 128;
 /// The maximum number of revocations proposed within one [`REVOKE_WINDOW`].
-pub const REVOKES_PER_WINDOW: usize = 10_000;
+pub(crate) const REVOKES_PER_WINDOW: usize = 10_000;
 /// The rate limiting window for [`REVOKES_PER_WINDOW`].
-pub const REVOKE_WINDOW: Duration = Duration::from_millis(500);
+pub(crate) const REVOKE_WINDOW: Duration = Duration::from_millis(500);
 /// The delay after which a revocation that has not been applied is proposed again.
-pub const REVOKE_RETRY: Duration = Duration::from_secs(3);
+pub(crate) const REVOKE_RETRY: Duration = Duration::from_secs(3);
 /// The interval between lease checkpoints, which record a lease's remaining TTL in the Raft log. A
 /// lease whose TTL is shorter than this interval is never checkpointed.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// The maximum number of lease checkpoints in one Raft entry.
-pub const CHECKPOINTS_PER_ENTRY: usize = 1000;
+pub(crate) const CHECKPOINTS_PER_ENTRY: usize = 1000;
 /// After a leader change, the new leader spreads out the expiry times of the existing leases, so
 /// that at most this many fall in any one second. The figure is etcd's.
 const EXPIRIES_PER_SECOND: usize = 750;
@@ -344,7 +344,7 @@ impl Lessor {
     /// - A lease checkpoint that clears the value has been proposed but not yet applied (see
     ///   [`Renewal::ClearFirst`]).
     /// - No lease checkpoint that saves a new value has been proposed since.
-    pub fn is_clearing(&self, id: LeaseId) -> bool {
+    pub(crate) fn is_clearing(&self, id: LeaseId) -> bool {
         let in_flight = self.leases.get(&id).map(|lease| lease.in_flight);
         in_flight.is_some_and(|it| it.clears > it.clears_before_last_update)
     }
@@ -433,7 +433,7 @@ impl Lessor {
     /// Postpones the expiration of every lease by the duration `by`, except for leases that are
     /// being revoked. Call this method after the leader has stalled, because the renewals that
     /// arrived during the stall have not been processed yet.
-    pub fn prolong(&mut self, by: Duration) {
+    pub(crate) fn prolong(&mut self, by: Duration) {
         let Some(schedule) = &mut self.schedule else {
             return;
         };
@@ -446,7 +446,7 @@ impl Lessor {
     }
 
     /// Stops expiring leases, because this member has lost leadership.
-    pub fn demote(&mut self) {
+    pub(crate) fn demote(&mut self) {
         self.schedule = None;
     }
 
@@ -460,7 +460,7 @@ impl Lessor {
 
     /// Returns up to [`CHECKPOINTS_PER_ENTRY`] lease checkpoints that are due, for the caller to
     /// propose as one entry. Call it until the result is empty.
-    pub fn due_checkpoints(&mut self, now: Time) -> Vec<pb::LeaseCheckpoint> {
+    pub(crate) fn due_checkpoints(&mut self, now: Time) -> Vec<pb::LeaseCheckpoint> {
         let Some(schedule) = &mut self.schedule else {
             return Vec::new();
         };

@@ -112,7 +112,7 @@ impl Store {
 
     /// Returns whether the last [`Self::compact_step`] made no progress because a reader still
     /// needs the compacted revisions. An immediate retry is then pointless.
-    pub fn is_compaction_blocked(&self) -> bool {
+    pub(crate) fn is_compaction_blocked(&self) -> bool {
         self.is_compaction_blocked
     }
 
@@ -141,7 +141,7 @@ impl Store {
     }
 
     /// Returns the revision of the last requested compaction (etcd's `scheduledCompactRev`).
-    pub fn scheduled_compaction(&self) -> Option<Revision> {
+    pub(crate) fn scheduled_compaction(&self) -> Option<Revision> {
         self.shared.read().scheduled.map(Revision)
     }
 

@@ -264,7 +264,7 @@ impl View {
 
     /// Returns a guard that holds back compaction. Until the guard is dropped, compaction keeps the
     /// key versions that are visible at the current revision, and all later versions.
-    pub fn pin_current(&self) -> Pin {
+    pub(crate) fn pin_current(&self) -> Pin {
         let state = self.shared.read();
         self.pin_at(&state, state.revision)
     }

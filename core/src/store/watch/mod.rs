@@ -74,7 +74,7 @@ use watcher::{PendingEvent, WatchState, Watcher, WatcherKey};
 /// rejection of a create request, and a progress notification for the whole stream.
 pub const NO_WATCH: i64 = -1;
 /// The maximum number of revisions in one response. A watch that catches up gets several responses.
-pub const RESPONSE_REVISIONS_MAX: usize = 1000;
+pub(crate) const RESPONSE_REVISIONS_MAX: usize = 1000;
 /// The maximum number of create, cancel and progress responses queued on one stream. At this limit,
 /// the server must stop reading the stream's requests (see [`Hub::accepts`]).
 pub const QUEUED_RESPONSES_MAX: usize = 128;

@@ -41,7 +41,7 @@ pub fn parse_uint(text: impl AsRef<[u8]>, base: u32) -> Result<u64, GoParseError
 ///
 /// # Errors
 /// Fails if the text is not a number, has a sign, or overflows `u32`.
-pub fn parse_uint32(text: &str) -> Result<u32, GoParseError> {
+pub(crate) fn parse_uint32(text: &str) -> Result<u32, GoParseError> {
     let number = parse_uint(text, 0)?;
     u32::try_from(number).map_err(|_| parse_error("ParseUint", text.as_bytes(), Reason::Range))
 }

@@ -34,7 +34,7 @@ enum Family {
 
 /// An error in loading the JWT keys.
 #[derive(Debug, thiserror::Error)]
-pub enum KeyError {
+pub(crate) enum KeyError {
     /// The key that the signing method requires was not given.
     #[error("auth: missing key data")]
     Missing,

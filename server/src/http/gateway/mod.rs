@@ -64,7 +64,7 @@ impl Services {
 /// The JSON gateway's routing table, which maps each path under `/v3/` to a gRPC method. Cheap to
 /// clone.
 #[derive(Clone, Debug)]
-pub struct Gateway {
+pub(crate) struct Gateway {
     routes: Arc<Vec<(&'static str, Transcoder)>>,
 }
 
@@ -83,7 +83,7 @@ struct Transcoder {
 
 impl Gateway {
     /// Creates a gateway with all of etcd's routes.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let pool = descriptors();
         let routes = ROUTES
             .iter()
@@ -94,7 +94,7 @@ impl Gateway {
     }
 
     /// Returns whether `path` is under one of the gateway's prefixes, even if no route matches it.
-    pub fn owns(path: &str) -> bool {
+    pub(crate) fn owns(path: &str) -> bool {
         path.starts_with("/v3/") || path.starts_with("/v3beta/")
     }
 

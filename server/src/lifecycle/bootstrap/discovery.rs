@@ -26,7 +26,7 @@ const BACKOFF_EXPONENT_MAX: u32 = 8;
 
 /// An error from v3 discovery.
 #[derive(Debug, thiserror::Error)]
-pub enum DiscoveryError {
+pub(crate) enum DiscoveryError {
     /// The discovery service has no `_config/size` key (the expected cluster size) under the
     /// discovery token.
     #[error("discovery: size key not found")]

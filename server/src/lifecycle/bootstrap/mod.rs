@@ -81,7 +81,7 @@ impl<D: Disk> BootstrapState<D> {
 
 /// An error that prevents a member from starting.
 #[derive(Debug, thiserror::Error)]
-pub enum BootstrapError {
+pub(crate) enum BootstrapError {
     /// The cluster flags are invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),

@@ -12,7 +12,7 @@ use quorate_core::state::apply::Reconciliation;
 use tracing::{error, info, warn};
 
 pub(crate) use super::starting::starting_server;
-pub use quorate_daemon::log::running;
+pub(crate) use quorate_daemon::log::running;
 
 use super::FATAL;
 use crate::config::{
@@ -27,7 +27,7 @@ const V2_KEYS_LOGGED: usize = 20;
 
 /// The protocols that a client listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Traffic {
+pub(crate) enum Traffic {
     /// gRPC and HTTP on the same port.
     GrpcAndHttp,
     /// Only gRPC.
@@ -41,7 +41,7 @@ fn hex(id: u64) -> String {
 }
 
 /// Logs the notes and warnings collected while parsing the configuration.
-pub fn notices(notices: &[Notice]) {
+pub(crate) fn notices(notices: &[Notice]) {
     for notice in notices {
         let fields: serde_json::Map<_, _> = notice
             .fields
@@ -58,7 +58,7 @@ pub fn notices(notices: &[Notice]) {
 }
 
 /// Logs why the configuration was rejected. The process exits afterward.
-pub fn refused(rejection: &ConfigRejection, arguments: &[String]) {
+pub(crate) fn refused(rejection: &ConfigRejection, arguments: &[String]) {
     notices(&rejection.notices);
     if let Some(variable) = &rejection.shadowed_variable {
         error!(
@@ -115,7 +115,7 @@ pub(crate) fn found_data_directory(config: &Config, member_initialized: bool) {
 }
 
 /// Logs the member ID and cluster ID, once they are known.
-pub fn starting_member(member: MemberId, cluster: ClusterId) {
+pub(crate) fn starting_member(member: MemberId, cluster: ClusterId) {
     info!(
         "local-member-id" = hex(member.0),
         "cluster-id" = hex(cluster.0),
@@ -145,7 +145,7 @@ pub(crate) fn published_member(member: MemberId, cluster: ClusterId, config: &Co
 }
 
 /// Logs the readiness message that test harnesses wait for.
-pub fn ready_to_serve_client_requests() {
+pub(crate) fn ready_to_serve_client_requests() {
     info!("ready to serve client requests");
 }
 
@@ -160,13 +160,13 @@ impl Traffic {
 }
 
 /// Logs that a TLS client listener is open.
-pub fn serving_clients_securely(traffic: Traffic, address: &str) {
+pub(crate) fn serving_clients_securely(traffic: Traffic, address: &str) {
     let traffic = traffic.as_str();
     info!(traffic, address, "serving client traffic securely");
 }
 
 /// Logs that a plaintext client listener is open.
-pub fn serving_clients_insecurely(traffic: Traffic, address: &str) {
+pub(crate) fn serving_clients_insecurely(traffic: Traffic, address: &str) {
     let traffic = traffic.as_str();
     info!(
         traffic,
@@ -175,12 +175,12 @@ pub fn serving_clients_insecurely(traffic: Traffic, address: &str) {
 }
 
 /// Logs that a peer listener is open.
-pub fn serving_peers(address: &str) {
+pub(crate) fn serving_peers(address: &str) {
     info!(address, "serving peer traffic");
 }
 
 /// Logs that a metrics listener is open.
-pub fn serving_metrics(url: &str) {
+pub(crate) fn serving_metrics(url: &str) {
     info!(address = url, "serving metrics");
 }
 
@@ -209,7 +209,7 @@ pub(crate) fn started(phases: &[(Phase, Duration)]) {
 
 /// Logs that a shutdown signal was received. `signal` is Go's name for it: `interrupt` or
 /// `terminated`.
-pub fn received_signal(signal: &str) {
+pub(crate) fn received_signal(signal: &str) {
     info!(signal, "received signal; shutting down");
 }
 
@@ -238,12 +238,12 @@ pub(crate) const WAL_FAILED: &str =
     "cannot write the WAL; exiting because its state on disk is unknown";
 
 /// Logs a fatal error. The caller then exits with status 1.
-pub fn fatal(message: &str, error: &dyn Display) {
+pub(crate) fn fatal(message: &str, error: &dyn Display) {
     error!(target: FATAL, error = %error, "{message}");
 }
 
 /// Logs that the compaction up to `revision` has finished.
-pub fn finished_compaction(revision: Revision, took: Duration) {
+pub(crate) fn finished_compaction(revision: Revision, took: Duration) {
     info!(
         "compact-revision" = revision.0,
         took = duration_text(took),
@@ -252,7 +252,7 @@ pub fn finished_compaction(revision: Revision, took: Duration) {
 }
 
 /// Logs that applying a request took longer than `--warning-apply-duration`.
-pub fn slow_apply(applied: &Applied, expected: Duration) {
+pub(crate) fn slow_apply(applied: &Applied, expected: Duration) {
     warn!(
         took = duration_text(applied.took),
         "expected-duration" = duration_text(expected),
@@ -264,7 +264,7 @@ pub fn slow_apply(applied: &Applied, expected: Duration) {
 }
 
 /// Logs that a WAL sync took longer than one second.
-pub fn slow_fdatasync(took: Duration) {
+pub(crate) fn slow_fdatasync(took: Duration) {
     warn!(
         took = duration_text(took),
         "expected-duration" = "1s",

@@ -1,10 +1,10 @@
 //! Logging with etcd-compatible messages. `lines` defines the messages that external tools match;
 //! `quorate_daemon::log` handles formatting and output.
 
-pub mod lines;
+pub(crate) mod lines;
 mod starting;
 
-pub use quorate_daemon::log::FATAL;
+pub(crate) use quorate_daemon::log::FATAL;
 
 use crate::config::{ConfigError, LogConfig};
 
@@ -12,6 +12,6 @@ use crate::config::{ConfigError, LogConfig};
 ///
 /// # Errors
 /// Fails if an output cannot be opened or a logger is already installed.
-pub fn init(config: &LogConfig) -> Result<(), ConfigError> {
+pub(crate) fn init(config: &LogConfig) -> Result<(), ConfigError> {
     quorate_daemon::log::init(config).map_err(ConfigError)
 }

@@ -8,7 +8,7 @@ use super::value::{Counter, Gauge};
 
 /// The state of a member's continuous backup.
 #[derive(Debug, Default)]
-pub struct BackupMetrics {
+pub(crate) struct BackupMetrics {
     /// 1 if backups are enabled, otherwise 0.
     pub is_wanted: Gauge,
     /// The number of bytes written to the backup target.
@@ -35,12 +35,12 @@ pub struct BackupMetrics {
 impl BackupMetrics {
     /// Sets the time of the oldest write that has not been backed up. Pass `None` if the backup is
     /// current.
-    pub fn set_oldest_pending_write(&self, since: Option<Instant>) {
+    pub(crate) fn set_oldest_pending_write(&self, since: Option<Instant>) {
         *lock(&self.oldest_pending_write) = since;
     }
 
     /// Returns the time of the oldest write that has not been backed up, if any.
-    pub fn oldest_pending_write(&self) -> Option<Instant> {
+    pub(crate) fn oldest_pending_write(&self) -> Option<Instant> {
         *lock(&self.oldest_pending_write)
     }
 }

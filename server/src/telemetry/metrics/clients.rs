@@ -35,7 +35,7 @@ const NAME_CHARACTERS_MAX: usize = 64;
 
 /// The identity of a client in diagnostics: its user name, or else its address and user agent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Client {
+pub(crate) struct Client {
     /// A hash of the other fields. The derived comparisons check this field first, so they rarely
     /// need to compare the strings.
     hash: u64,
@@ -49,7 +49,7 @@ pub struct Client {
 
 /// The resources that a client has consumed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Cost {
+pub(crate) struct Cost {
     /// The number of unary RPCs, streams and HTTP requests.
     pub requests: u64,
     /// The number of bytes received from the client.
@@ -70,7 +70,7 @@ pub(super) struct Usage {
 
 /// The resources that each client has recently consumed on one IO thread.
 #[derive(Debug, Default)]
-pub struct Costs(Mutex<Periods>);
+pub(crate) struct Costs(Mutex<Periods>);
 
 #[derive(Debug, Default)]
 struct Periods {
@@ -94,12 +94,12 @@ struct Entry {
 
 impl Client {
     /// Identifies a client by its user name.
-    pub fn user(name: &str) -> Self {
+    pub(crate) fn user(name: &str) -> Self {
         Self::new(name, "", "")
     }
 
     /// Identifies a client without a known user by its address and user agent.
-    pub fn anonymous(address: &str, agent: &str) -> Self {
+    pub(crate) fn anonymous(address: &str, agent: &str) -> Self {
         Self::new("", address, agent)
     }
 
@@ -157,7 +157,7 @@ impl From<Cost> for Usage {
 
 impl Costs {
     /// Adds `cost` to the client's total for the current period.
-    pub fn add(&self, client: &Arc<Client>, cost: Cost) {
+    pub(crate) fn add(&self, client: &Arc<Client>, cost: Cost) {
         lock(&self.0).current.add(client, cost.into());
     }
 

@@ -4,7 +4,7 @@
 //! All series exist from startup with a value of zero, because dashboards rely on them.
 
 use super::value::{Buckets, Counter, Histogram};
-pub use crate::rpc::MethodType;
+pub(crate) use crate::rpc::MethodType;
 use crate::rpc::Rpc;
 
 impl MethodType {
@@ -19,7 +19,7 @@ impl MethodType {
 
 /// A gRPC method for which metrics are recorded.
 #[derive(Clone, Copy, Debug)]
-pub struct Method {
+pub(crate) struct Method {
     /// The service name, including its package, such as `etcdserverpb.KV`.
     pub service: &'static str,
     /// The method name, such as `Put`.
@@ -39,7 +39,7 @@ impl Method {
 }
 
 /// The gRPC methods that have metrics from startup on, even before their first call, as in etcd.
-pub const METHODS: [Method; Rpc::METERED_COUNT] = {
+pub(crate) const METHODS: [Method; Rpc::METERED_COUNT] = {
     let mut methods = [Method::from_rpc(Rpc::from_index(0)); Rpc::METERED_COUNT];
     let mut position = 1;
     while position < methods.len() {
@@ -50,7 +50,7 @@ pub const METHODS: [Method; Rpc::METERED_COUNT] = {
 };
 
 /// The names of the gRPC status codes, indexed by code.
-pub const CODES: [&str; 17] = [
+pub(crate) const CODES: [&str; 17] = [
     "OK",
     "Canceled",
     "Unknown",
@@ -72,7 +72,7 @@ pub const CODES: [&str; 17] = [
 
 /// Returns the index in [`METHODS`] of a path such as `/etcdserverpb.KV/Put`, or `None` if the
 /// method has no metrics.
-pub fn method_index(path: &str) -> Option<usize> {
+pub(crate) fn method_index(path: &str) -> Option<usize> {
     Rpc::from_path(path)?.metrics_index()
 }
 
@@ -83,7 +83,7 @@ const HANDLING_BUCKETS: Buckets = Buckets::seconds(&[
 
 /// The metrics of one gRPC method.
 #[derive(Debug)]
-pub struct MethodMetrics {
+pub(crate) struct MethodMetrics {
     /// The number of calls started.
     pub started: Counter,
     /// The number of calls completed, indexed by status code.
@@ -108,7 +108,7 @@ impl MethodMetrics {
     }
 
     /// Records a completed call. An invalid status code is counted as `Unknown`.
-    pub fn end(&self, code: i32, latency: std::time::Duration) {
+    pub(crate) fn end(&self, code: i32, latency: std::time::Duration) {
         const UNKNOWN: usize = 2;
         let code = usize::try_from(code)
             .ok()

@@ -33,16 +33,16 @@ use crate::config::FeatureGates;
 use crate::host::lock;
 use crate::vitals::Vitals;
 
-pub use self::backups::BackupMetrics;
+pub(crate) use self::backups::BackupMetrics;
 pub(crate) use self::checks::CheckSample;
-pub use self::clients::{Client, Cost, Costs};
-pub use self::exposition::CONTENT_TYPE;
-pub use self::grpc::{CODES, METHODS, Method, MethodMetrics, MethodType, method_index};
-pub use self::per_thread::{REQUEST_TYPES, ThreadMetrics};
-pub use self::render::render_start;
-pub use self::value::{Buckets, Counter, Gauge, Histogram, HistogramSnapshot};
-pub use self::work::WorkMetrics;
-pub use crate::host::process::file_descriptor_limit;
+pub(crate) use self::clients::{Client, Cost, Costs};
+pub(crate) use self::exposition::CONTENT_TYPE;
+pub(crate) use self::grpc::{CODES, METHODS, Method, MethodMetrics, MethodType, method_index};
+pub(crate) use self::per_thread::{REQUEST_TYPES, ThreadMetrics};
+pub(crate) use self::render::render_start;
+pub(crate) use self::value::{Buckets, Counter, Gauge, Histogram, HistogramSnapshot};
+pub(crate) use self::work::WorkMetrics;
+pub(crate) use crate::host::process::file_descriptor_limit;
 
 /// Exponential latency buckets from 1 ms to 8 s.
 const FROM_1_MS: Buckets = Buckets::seconds(&doubling::<14>(0.001));
@@ -58,7 +58,7 @@ const FROM_100_MS_TO_51_S: Buckets = Buckets::seconds(&doubling::<10>(0.1));
 
 /// The member's properties that stay constant while it runs.
 #[derive(Clone, Debug)]
-pub struct Identity {
+pub(crate) struct Identity {
     /// This member's ID.
     pub member: MemberId,
     /// The feature gates, exported as `etcd_server_feature_enabled`.
@@ -69,7 +69,7 @@ pub struct Identity {
 
 /// All metrics of one member, shared by all of its threads.
 #[derive(Debug)]
-pub struct Metrics {
+pub(crate) struct Metrics {
     pub(crate) identity: Identity,
     pub(super) threads: ThreadShards,
     /// Metrics of background work: applying entries, compaction, snapshots and backups.
@@ -122,7 +122,7 @@ struct HealthCheck {
 
 /// Metrics of the connection to one peer.
 #[derive(Debug)]
-pub struct PeerMetrics {
+pub(crate) struct PeerMetrics {
     /// The total size of the messages sent, in bytes.
     pub sent_bytes: Counter,
     /// The total size of the messages received, in bytes.
@@ -145,7 +145,7 @@ pub struct PeerMetrics {
 
 /// Metrics of the snapshot transfers with one peer, in one direction.
 #[derive(Debug)]
-pub struct SnapshotMetrics {
+pub(crate) struct SnapshotMetrics {
     /// The number of successful transfers.
     pub succeeded: Counter,
     /// The number of failed transfers.
@@ -169,13 +169,13 @@ impl Default for SnapshotMetrics {
 
 impl SnapshotMetrics {
     /// Records the start of a transfer. Pass the returned time to [`Self::end`].
-    pub fn begin(&self) -> Instant {
+    pub(crate) fn begin(&self) -> Instant {
         self.in_flight.add(1);
         Instant::now()
     }
 
     /// Records the result of a transfer that started at `started_at`.
-    pub fn end(&self, started_at: Instant, succeeded: bool) {
+    pub(crate) fn end(&self, started_at: Instant, succeeded: bool) {
         self.in_flight.add(-1);
         if succeeded {
             self.succeeded.increment();
@@ -238,7 +238,7 @@ impl Default for PeerMetrics {
 
 /// The member's state at the time of a scrape. Fields that are `None` are omitted from the output.
 #[derive(Clone, Debug, Default)]
-pub struct Gauges {
+pub(crate) struct Gauges {
     /// Whether this member knows a leader.
     pub has_leader: bool,
     /// Whether this member is the leader.
@@ -298,7 +298,7 @@ pub struct Gauges {
 
 impl Metrics {
     /// Creates the metrics, with all values at zero.
-    pub fn new(identity: Identity) -> Self {
+    pub(crate) fn new(identity: Identity) -> Self {
         Self {
             threads: ThreadShards::new(identity.extensive),
             identity,
@@ -326,24 +326,24 @@ impl Metrics {
     /// Replaces the empty health indicators that the constructor created with `vitals`. This keeps
     /// the measurements that `vitals` has collected since the process started.
     #[must_use]
-    pub fn with_vitals(self, vitals: Arc<Vitals>) -> Self {
+    pub(crate) fn with_vitals(self, vitals: Arc<Vitals>) -> Self {
         Self { vitals, ..self }
     }
 
     /// Returns the calling thread's metrics shard.
-    pub fn thread(&self) -> &ThreadMetrics {
+    pub(crate) fn thread(&self) -> &ThreadMetrics {
         self.threads.current()
     }
 
     /// Returns the metrics for `peer`, creating them if needed. This takes a lock, so callers
     /// should cache the handle.
-    pub fn peer(&self, peer: MemberId) -> Arc<PeerMetrics> {
+    pub(crate) fn peer(&self, peer: MemberId) -> Arc<PeerMetrics> {
         Arc::clone(lock(&self.peers).entry(peer).or_default())
     }
 
     /// Records the result of the health check `name`. `kind` is the endpoint that ran it, `livez`
     /// or `readyz`.
-    pub fn record_health_check(&self, kind: &'static str, name: &'static str, succeeded: bool) {
+    pub(crate) fn record_health_check(&self, kind: &'static str, name: &'static str, succeeded: bool) {
         let mut checks = lock(&self.health_checks);
         let check = checks.entry((kind, name)).or_default();
         check.last_succeeded = succeeded;

@@ -11,7 +11,7 @@ use super::value::{Buckets, Counter, Histogram, doubling};
 use super::{FROM_1_MS, HistogramSnapshot, lock};
 
 /// The values of the `type` label of `etcd_server_request_duration_seconds`.
-pub const REQUEST_TYPES: [&str; 32] = [
+pub(crate) const REQUEST_TYPES: [&str; 32] = [
     "Range",
     "ReadonlyTxn",
     "Put",
@@ -57,7 +57,7 @@ pub(super) const FROM_100_US: Buckets = Buckets::seconds(&doubling::<20>(0.0001)
 
 /// One thread's shard of the hot-path metrics.
 #[derive(Debug)]
-pub struct ThreadMetrics {
+pub(crate) struct ThreadMetrics {
     /// The number of bytes received from gRPC clients, including framing.
     pub client_received_bytes: Counter,
     /// The number of bytes sent to gRPC clients, including framing.
@@ -112,7 +112,7 @@ impl ThreadMetrics {
     }
 
     /// Returns a method's metrics, given its index from [`method_index`].
-    pub fn method(&self, index: usize) -> &MethodMetrics {
+    pub(crate) fn method(&self, index: usize) -> &MethodMetrics {
         &self.methods[index]
     }
 
@@ -125,7 +125,7 @@ impl ThreadMetrics {
 
     /// Records a request's latency from arrival to response. `request_type` must be one of
     /// [`REQUEST_TYPES`].
-    pub fn request_done(&self, request_type: &str, succeeded: bool, latency: Duration) {
+    pub(crate) fn request_done(&self, request_type: &str, succeeded: bool, latency: Duration) {
         let index = REQUEST_TYPES
             .iter()
             .position(|known| *known == request_type);
@@ -136,7 +136,7 @@ impl ThreadMetrics {
     /// Records a watch response with `events` events that took `latency` to build. For a response
     /// without events, `is_control` distinguishes a reply to a create or cancel request from a
     /// progress notification.
-    pub fn record_watch_response(&self, events: usize, is_control: bool, latency: Duration) {
+    pub(crate) fn record_watch_response(&self, events: usize, is_control: bool, latency: Duration) {
         if events > 0 {
             self.events.add(events as u64);
             self.watch_response.observe(latency);
@@ -149,12 +149,12 @@ impl ThreadMetrics {
     }
 
     /// Records the latency of a range read from the store.
-    pub fn range_done(&self, succeeded: bool, latency: Duration) {
+    pub(crate) fn range_done(&self, succeeded: bool, latency: Duration) {
         self.range_duration[usize::from(succeeded)].observe(latency);
     }
 
     /// Counts a request by the API version that the client reported. `kind` is `unary` or `stream`.
-    pub fn client_request(&self, version: Option<&str>, kind: &'static str) {
+    pub(crate) fn client_request(&self, version: Option<&str>, kind: &'static str) {
         let mut requests = lock(&self.client_requests);
         let version = version
             .filter(|version| version.len() <= CLIENT_VERSION_BYTES_MAX)

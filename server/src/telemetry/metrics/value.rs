@@ -6,49 +6,49 @@ use std::time::Duration;
 
 /// A monotonically increasing counter.
 #[derive(Debug, Default)]
-pub struct Counter(AtomicU64);
+pub(crate) struct Counter(AtomicU64);
 
 impl Counter {
     /// Adds one to the counter.
-    pub fn increment(&self) {
+    pub(crate) fn increment(&self) {
         self.add(1);
     }
 
     /// Adds `amount` to the counter.
-    pub fn add(&self, amount: u64) {
+    pub(crate) fn add(&self, amount: u64) {
         self.0.fetch_add(amount, Ordering::Relaxed);
     }
 
     /// Returns the current count.
-    pub fn value(&self) -> u64 {
+    pub(crate) fn value(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
 /// A value that can increase and decrease.
 #[derive(Debug, Default)]
-pub struct Gauge(AtomicI64);
+pub(crate) struct Gauge(AtomicI64);
 
 impl Gauge {
     /// Sets the gauge to `value`.
-    pub fn set(&self, value: i64) {
+    pub(crate) fn set(&self, value: i64) {
         self.0.store(value, Ordering::Relaxed);
     }
 
     /// Adds `amount`, which may be negative, to the gauge.
-    pub fn add(&self, amount: i64) {
+    pub(crate) fn add(&self, amount: i64) {
         self.0.fetch_add(amount, Ordering::Relaxed);
     }
 
     /// Returns the current value.
-    pub fn value(&self) -> i64 {
+    pub(crate) fn value(&self) -> i64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
 /// The bucket layout of a histogram.
 #[derive(Clone, Copy, Debug)]
-pub struct Buckets {
+pub(crate) struct Buckets {
     /// The inclusive upper bounds in ascending order, in the unit that `/metrics` shows. The final
     /// `+Inf` bucket is implicit.
     pub bounds: &'static [f64],
@@ -79,7 +79,7 @@ pub(super) const fn doubling<const N: usize>(first: f64) -> [f64; N] {
 
 /// A histogram with fixed buckets.
 #[derive(Debug)]
-pub struct Histogram {
+pub(crate) struct Histogram {
     buckets: Buckets,
     /// The count for each bound, followed by the `+Inf` bucket. The counts are not cumulative.
     counts: Box<[AtomicU64]>,
@@ -90,7 +90,7 @@ pub struct Histogram {
 
 impl Histogram {
     /// Creates an empty histogram.
-    pub fn new(buckets: Buckets) -> Self {
+    pub(crate) fn new(buckets: Buckets) -> Self {
         let counts = (0..=buckets.bounds.len())
             .map(|_| AtomicU64::new(0))
             .collect();
@@ -102,13 +102,13 @@ impl Histogram {
     }
 
     /// Records a duration, in nanoseconds.
-    pub fn observe(&self, duration: Duration) {
+    pub(crate) fn observe(&self, duration: Duration) {
         self.observe_units(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX));
     }
 
     /// Records a raw value, such as a number of nanoseconds or items. It is multiplied by
     /// [`Buckets::unit`] for export.
-    pub fn observe_units(&self, units: u64) {
+    pub(crate) fn observe_units(&self, units: u64) {
         let scaled = units as f64 * self.buckets.unit;
         let bucket = self.buckets.bounds.partition_point(|bound| *bound < scaled);
         self.counts[bucket].fetch_add(1, Ordering::Relaxed);
@@ -116,7 +116,7 @@ impl Histogram {
     }
 
     /// Returns a copy of the current counts and sum.
-    pub fn snapshot(&self) -> HistogramSnapshot {
+    pub(crate) fn snapshot(&self) -> HistogramSnapshot {
         let counts = self.counts.iter();
         HistogramSnapshot {
             buckets: self.buckets,
@@ -128,7 +128,7 @@ impl Histogram {
 
 /// A point-in-time copy of a [`Histogram`]. Copies from several threads can be merged.
 #[derive(Clone, Debug)]
-pub struct HistogramSnapshot {
+pub(crate) struct HistogramSnapshot {
     /// The bucket layout.
     pub buckets: Buckets,
     /// The count for each bound, followed by the `+Inf` bucket. The counts are not cumulative.
@@ -140,7 +140,7 @@ pub struct HistogramSnapshot {
 
 impl HistogramSnapshot {
     /// Merges `other`, which must have the same buckets, into this histogram.
-    pub fn add(&mut self, other: &Self) {
+    pub(crate) fn add(&mut self, other: &Self) {
         assert_eq!(self.counts.len(), other.counts.len(), "buckets differ");
         for (count, more) in self.counts.iter_mut().zip(&other.counts) {
             *count += more;
@@ -149,7 +149,7 @@ impl HistogramSnapshot {
     }
 
     /// Returns the number of observations.
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.counts.iter().sum()
     }
 }

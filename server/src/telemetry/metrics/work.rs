@@ -78,7 +78,7 @@ const BATCH_SIZES: Buckets = Buckets {
 
 /// Metrics of the work done outside the RPC handlers, such as applying entries and compaction.
 #[derive(Debug)]
-pub struct WorkMetrics {
+pub(crate) struct WorkMetrics {
     counts: Mutex<Counts>,
     applied: Vec<[Histogram; 2]>,
     /// The number of requests that took longer than `--warning-apply-duration` to apply.
@@ -154,7 +154,7 @@ impl Default for WorkMetrics {
 impl WorkMetrics {
     /// Stores the latest counters of the Raft node. The consensus thread calls this after each
     /// batch of inputs. If a compaction has just finished, returns its duration.
-    pub fn publish(&self, counts: Counts) -> Option<Duration> {
+    pub(crate) fn publish(&self, counts: Counts) -> Option<Duration> {
         let before = std::mem::replace(&mut *lock(&self.counts), counts);
         if (before.compactions, before.is_compacting) != (counts.compactions, counts.is_compacting)
         {
@@ -164,12 +164,12 @@ impl WorkMetrics {
     }
 
     /// Returns the Raft node's counters from the last call to [`Self::publish`].
-    pub fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> Counts {
         *lock(&self.counts)
     }
 
     /// Records a request's apply latency, and counts it as slow if it exceeds `slow_threshold`.
-    pub fn request_applied(&self, applied: &Applied, slow_threshold: Duration) {
+    pub(crate) fn request_applied(&self, applied: &Applied, slow_threshold: Duration) {
         let index = OPERATIONS
             .iter()
             .position(|known| *known == applied.operation);
@@ -182,7 +182,7 @@ impl WorkMetrics {
 
     /// Records the start of a defragmentation, which counts as in progress until the guard is
     /// dropped.
-    pub fn defragment(&self) -> Defragmenting<'_> {
+    pub(crate) fn defragment(&self) -> Defragmenting<'_> {
         self.defragmenting.add(1);
         Defragmenting {
             work: self,
@@ -192,7 +192,7 @@ impl WorkMetrics {
 
     /// Counts a rejected learner promotion under the label `reason`. Once there are `REASONS_MAX`
     /// distinct labels, a new reason is counted as `other`.
-    pub fn promotion_refused(&self, reason: &str) {
+    pub(crate) fn promotion_refused(&self, reason: &str) {
         let mut refused = lock(&self.promotions_refused);
         let reason = if refused.contains_key(reason) || refused.len() < REASONS_MAX {
             reason
@@ -234,14 +234,14 @@ impl WorkMetrics {
 
 /// A guard that counts a defragmentation as in progress until it is dropped.
 #[derive(Debug)]
-pub struct Defragmenting<'a> {
+pub(crate) struct Defragmenting<'a> {
     work: &'a WorkMetrics,
     started_at: Instant,
 }
 
 impl Defragmenting<'_> {
     /// Records that the defragmentation completed.
-    pub fn done(self) {
+    pub(crate) fn done(self) {
         self.work.defragmentation.observe(self.started_at.elapsed());
         self.work.defragmentation_blocking.observe(Duration::ZERO);
     }

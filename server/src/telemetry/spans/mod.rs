@@ -15,9 +15,9 @@ mod operations;
 mod otlp;
 
 #[cfg(not(madsim))]
-pub use self::operations::{OperationSpan, StreamedRange, TraceContext};
+pub(crate) use self::operations::{OperationSpan, StreamedRange, TraceContext};
 #[cfg(not(madsim))]
-pub use self::otlp::{CallSpan, CallTracer};
+pub(crate) use self::otlp::{CallSpan, CallTracer};
 #[cfg(madsim)]
 pub use self::simulated::{CallSpan, CallTracer, OperationSpan, StreamedRange, TraceContext};
 

@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb::request_op::Request as Operation;
 
 /// The trace context of a call, carried in a request extension. Empty if the call is not traced.
 #[derive(Clone, Debug, Default)]
-pub struct TraceContext(Option<Box<(SdkTracer, Context)>>);
+pub(crate) struct TraceContext(Option<Box<(SdkTracer, Context)>>);
 
 impl TraceContext {
     pub(super) fn new(tracer: SdkTracer, context: Context) -> Self {
@@ -18,13 +18,13 @@ impl TraceContext {
     }
 
     /// Returns the request's trace context, which is empty if the call is not traced.
-    pub fn of<T>(request: &tonic::Request<T>) -> Self {
+    pub(crate) fn of<T>(request: &tonic::Request<T>) -> Self {
         request.extensions().get().cloned().unwrap_or_default()
     }
 
     /// Starts a child span for `request`, or returns `None` if the call is not traced. The span
     /// ends when it is dropped.
-    pub fn begin(&self, request: &impl TracedRequest) -> Option<OperationSpan> {
+    pub(crate) fn begin(&self, request: &impl TracedRequest) -> Option<OperationSpan> {
         let (tracer, context) = &**self.0.as_ref()?;
         let (name, attributes) = request.describe();
         let builder = tracer.span_builder(name).with_attributes(attributes);
@@ -34,24 +34,24 @@ impl TraceContext {
 
 /// The OpenTelemetry span of one operation within an RPC. The span ends when it is dropped.
 #[derive(Debug)]
-pub struct OperationSpan(Span);
+pub(crate) struct OperationSpan(Span);
 
 impl OperationSpan {
     /// Records the ID of a newly granted lease as a span attribute.
-    pub fn granted(&mut self, id: i64) {
+    pub(crate) fn granted(&mut self, id: i64) {
         self.0.set_attribute(KeyValue::new("id", id));
     }
 }
 
 /// A request type that is traced in its own OpenTelemetry span, which is a child of the RPC's span.
-pub trait TracedRequest {
+pub(crate) trait TracedRequest {
     /// Returns the span's name and attributes.
     fn describe(&self) -> (&'static str, Vec<KeyValue>);
 }
 
 /// Marks a range request as belonging to a `RangeStream` call, which has its own span name.
 #[derive(Debug)]
-pub struct StreamedRange<'a>(pub &'a pb::RangeRequest);
+pub(crate) struct StreamedRange<'a>(pub &'a pb::RangeRequest);
 
 impl TracedRequest for StreamedRange<'_> {
     fn describe(&self) -> (&'static str, Vec<KeyValue>) {

@@ -33,7 +33,7 @@ const TRACEPARENT_HEADER: &str = "traceparent";
 
 /// Samples gRPC calls and exports their spans to an OpenTelemetry collector.
 #[derive(Debug)]
-pub struct CallTracer {
+pub(crate) struct CallTracer {
     tracer: SdkTracer,
     provider: SdkTracerProvider,
     propagator: TraceContextPropagator,
@@ -50,7 +50,7 @@ impl CallTracer {
     ///
     /// # Errors
     /// Fails if the collector address is invalid or the exporter's thread cannot be started.
-    pub fn open(config: &Tracing) -> Result<Self, String> {
+    pub(crate) fn open(config: &Tracing) -> Result<Self, String> {
         let failed = |error: &dyn std::fmt::Display| format!("distributed tracing: {error}");
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -90,7 +90,7 @@ impl CallTracer {
     }
 
     /// Starts the span of a gRPC call, or returns `None` if the call is not sampled.
-    pub fn begin(&self, path: &str, headers: &HeaderMap) -> Option<Box<CallSpan>> {
+    pub(crate) fn begin(&self, path: &str, headers: &HeaderMap) -> Option<Box<CallSpan>> {
         if self.requires_parent && !headers.contains_key(TRACEPARENT_HEADER) {
             return None;
         }
@@ -115,7 +115,7 @@ impl CallTracer {
     }
 
     /// Flushes buffered spans, waiting at most two seconds, and shuts down the exporter.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         if let Err(error) = self.provider.shutdown_with_timeout(FLUSH_TIMEOUT) {
             tracing::warn!(
                 %error,
@@ -148,7 +148,7 @@ impl Extractor for Headers<'_> {
 /// The span of a traced gRPC call. If it is dropped without a call to `end`, the call is recorded
 /// as canceled.
 #[derive(Debug)]
-pub struct CallSpan {
+pub(crate) struct CallSpan {
     tracer: SdkTracer,
     span: Span,
     code: Code,
@@ -156,12 +156,12 @@ pub struct CallSpan {
 
 impl CallSpan {
     /// Sets the call's gRPC status code and drops `self`, which ends the span.
-    pub fn end(mut self: Box<Self>, code: i32) {
+    pub(crate) fn end(mut self: Box<Self>, code: i32) {
         self.code = Code::from(code);
     }
 
     /// Returns the trace context for the call's child spans.
-    pub fn inside(&self) -> TraceContext {
+    pub(crate) fn inside(&self) -> TraceContext {
         let context = Context::new().with_remote_span_context(self.span.span_context().clone());
         TraceContext::new(self.tracer.clone(), context)
     }

@@ -159,7 +159,7 @@ impl Network {
     }
 
     /// Seeds the random frame loss, duplication and delay of all links.
-    pub fn set_seed(&self, seed: u64) {
+    pub(crate) fn set_seed(&self, seed: u64) {
         self.switch.set_seed(seed);
     }
 

@@ -73,7 +73,7 @@ impl Addresses {
 
     /// Checks the peer URLs that `member` passed to its transport at applied index `applied`. The
     /// transport must get the URLs of all other members, but not those of `member` itself.
-    pub fn check_transport(
+    pub(crate) fn check_transport(
         &self,
         facts: &mut Facts,
         member: MemberId,

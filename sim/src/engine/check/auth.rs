@@ -14,7 +14,7 @@ use super::{Checked, Facts, show};
 use crate::oracle::model::{Auth, AuthCaller, unreadable_password};
 
 /// Returns whether `error` comes from authentication, authorization, or user and role management.
-pub fn is_auth_error(error: &RequestError) -> bool {
+pub(crate) fn is_auth_error(error: &RequestError) -> bool {
     use RequestError as Error;
     matches!(
         error,
@@ -69,7 +69,7 @@ pub fn check_read(
 ///
 /// The error `Stopped` is also accepted, because a member that is leaving the cluster returns it
 /// without checking permissions.
-pub fn check_permit(
+pub(crate) fn check_permit(
     facts: &mut Facts,
     member: MemberId,
     (decision, wanted): (&Result<(), RequestError>, &Result<(), RequestError>),
@@ -92,7 +92,7 @@ pub fn check_permit(
 
 /// Checks a member's auth-enabled flag and auth revision against `expected`, the reference model's
 /// auth state.
-pub fn check_rules(facts: &mut Facts, member: MemberId, rules: &Rules, expected: &Auth) -> Checked {
+pub(crate) fn check_rules(facts: &mut Facts, member: MemberId, rules: &Rules, expected: &Auth) -> Checked {
     let found = (rules.is_enabled(), rules.revision());
     let wanted = (expected.enabled, expected.revision);
     facts.check("auth.decision", found == wanted, || {
@@ -109,7 +109,7 @@ pub fn check_rules(facts: &mut Facts, member: MemberId, rules: &Rules, expected:
 
 /// Checks the users and roles in a checkpoint against `expected`, the reference model's auth state
 /// at the checkpoint's Raft index.
-pub fn check_stored(
+pub(crate) fn check_stored(
     facts: &mut Facts,
     member: MemberId,
     index: u64,

@@ -17,7 +17,7 @@ use super::{Checked, Facts, show};
 /// Checks Raft's commit rule for `member`, which is the first member to reach the commit index
 /// `now.committed`. The member must be the leader, or have been the leader in `before`, its
 /// previously observed state. The entry at the commit index must be from that leader's own term.
-pub fn check_first_commit(
+pub(crate) fn check_first_commit(
     facts: &mut Facts,
     member: MemberId,
     log: &ShadowLog,

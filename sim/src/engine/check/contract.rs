@@ -52,7 +52,7 @@ pub enum RequestCategory {
 /// The check therefore ignores a matching entry that had already left the member's log when the ID
 /// was assigned. `log_start_of(id)` returns the index at which the member's log started when the
 /// member assigned `id`.
-pub fn check_once(
+pub(crate) fn check_once(
     facts: &mut Facts,
     ledger: &Ledger,
     from: u64,
@@ -82,7 +82,7 @@ pub fn check_once(
 /// Checks that `member` did not reuse a request ID from before its restart. `id` is the ID that the
 /// member has just assigned, and `log_at_startup` is the range of indexes that its Raft log held
 /// when it started. No committed entry in that range may have the same ID.
-pub fn check_id(
+pub(crate) fn check_id(
     facts: &mut Facts,
     ledger: &Ledger,
     member: MemberId,

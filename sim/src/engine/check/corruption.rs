@@ -22,25 +22,25 @@ pub struct Corruption {
 impl Corruption {
     /// Records that the simulator corrupted a member's data, or that the member installed a
     /// corrupted snapshot.
-    pub fn alter(&mut self, member: MemberId) {
+    pub(crate) fn alter(&mut self, member: MemberId) {
         self.corrupted.insert(member);
     }
 
     /// Returns whether the member is affected by injected corruption. If so, its data can differ
     /// from the result of applying the committed log.
-    pub fn is_altered(&self, member: MemberId) -> bool {
+    pub(crate) fn is_altered(&self, member: MemberId) -> bool {
         !self.is_repaired && self.corrupted.contains(&member)
     }
 
     /// Returns whether any member's data was ever corrupted.
-    pub fn any_altered(&self) -> bool {
+    pub(crate) fn any_altered(&self) -> bool {
         !self.corrupted.is_empty()
     }
 
     /// Checks that the member `reporter` did not falsely report corruption. `findings` is the
     /// result of comparing the reporter's hash with its peers' hashes. `voters` is the number of
     /// voters in the cluster.
-    pub fn on_compared(
+    pub(crate) fn on_compared(
         &self,
         facts: &mut Facts,
         voters: usize,
@@ -81,7 +81,7 @@ impl Corruption {
     /// member that proposed the alarm. If the proposer's own data is corrupted, this check allows
     /// the alarm to blame a healthy member. etcd can do the same, because its leader assumes that
     /// its own data is correct.
-    pub fn on_alarm(&self, facts: &mut Facts, voters: usize, id: u64, member: MemberId) -> Checked {
+    pub(crate) fn on_alarm(&self, facts: &mut Facts, voters: usize, id: u64, member: MemberId) -> Checked {
         facts.check("corruption.no-false-alarm", self.any_altered(), || {
             format!(
                 "CORRUPT was raised for {}, but no data was corrupted",

@@ -15,7 +15,7 @@ use crate::runtime::disk::SimDisk;
 
 /// Checks that the Raft entry of request `id` is already durable on a quorum when the client
 /// receives the response.
-pub fn on_ack(facts: &mut Facts, raft: &Raft, ledger: &Ledger, id: u64) -> Checked {
+pub(crate) fn on_ack(facts: &mut Facts, raft: &Raft, ledger: &Ledger, id: u64) -> Checked {
     for &index in ledger.indexes_of(id) {
         facts.check(
             "durable.ack",
@@ -34,7 +34,7 @@ pub fn on_ack(facts: &mut Facts, raft: &Raft, ledger: &Ledger, id: u64) -> Check
 /// Checks that crash recovery lost nothing that the member had synced. `found` is the recovered
 /// Raft log, and `shadow` is the checker's own record of what was synced. Every synced entry, the
 /// synced term and the synced vote must be in `found`, unless a newer write replaced them.
-pub fn check_recovered(
+pub(crate) fn check_recovered(
     facts: &mut Facts,
     property: &'static str,
     member: MemberId,
@@ -145,7 +145,7 @@ impl<'a> RecoveredLog<'a> {
 
 /// Checks that the WAL would survive an immediate power loss, by recovering it from only the synced
 /// data on `disk`.
-pub fn check_power_loss(
+pub(crate) fn check_power_loss(
     facts: &mut Facts,
     member: MemberId,
     disk: &SimDisk,

@@ -453,7 +453,7 @@ pub struct Recorder {
 
 impl Recorder {
     /// Records that a client has sent a request.
-    pub fn on_invoke(&mut self, operation: Operation) {
+    pub(crate) fn on_invoke(&mut self, operation: Operation) {
         let client = operation.client;
         let before = self.pending.insert(client, operation);
         assert!(before.is_none(), "one pending operation per client");
@@ -462,7 +462,7 @@ impl Recorder {
     /// Records that the client's pending operation has returned or timed out. `attach_response`
     /// must return the operation with the client's response added, or unchanged if there was no
     /// response.
-    pub fn on_return(&mut self, client: u64, attach_response: impl FnOnce(Operation) -> Operation) {
+    pub(crate) fn on_return(&mut self, client: u64, attach_response: impl FnOnce(Operation) -> Operation) {
         if let Some(operation) = self.pending.remove(&client) {
             self.history.0.push(attach_response(operation));
         }

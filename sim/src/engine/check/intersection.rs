@@ -12,7 +12,7 @@ use super::shadow::ShadowLog;
 use super::{Checked, Facts, show};
 
 /// Checks that the quorums before and after the membership change at `index` overlap.
-pub fn check_step(facts: &mut Facts, index: u64, before: &Members, after: &Members) -> Checked {
+pub(crate) fn check_step(facts: &mut Facts, index: u64, before: &Members, after: &Members) -> Checked {
     let quorum = |members: &Members| members.voters.len() / 2 + 1;
     let all = before.voters.union(&after.voters).count();
     let intersect = quorum(before) + quorum(after) > all;
@@ -27,7 +27,7 @@ pub fn check_step(facts: &mut Facts, index: u64, before: &Members, after: &Membe
 /// Checks an `entry` that the leader is appending to its `log`. `applied` is the leader's applied
 /// index. A membership change must not use joint consensus, and the leader must already have
 /// applied all earlier membership changes. Other entries always pass.
-pub fn check_proposed(
+pub(crate) fn check_proposed(
     facts: &mut Facts,
     leader: MemberId,
     log: &ShadowLog,

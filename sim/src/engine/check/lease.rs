@@ -102,7 +102,7 @@ impl Leases {
     /// If leadership transfers are the run's only faults, pass the election timeout as
     /// `election_ns`. The checker then enforces a stricter deadline for the expiry of each lease.
     /// For all other runs, pass `None`, because that deadline does not hold in them.
-    pub fn with_checkpoints(election_ns: Option<u64>) -> Self {
+    pub(crate) fn with_checkpoints(election_ns: Option<u64>) -> Self {
         Self {
             has_checkpoints: true,
             stable_election_ns: election_ns,
@@ -118,7 +118,7 @@ impl Leases {
     /// Records the speed of a member's monotonic clock. A `rate` of 1,000,000 means no drift. The
     /// checker keeps only the highest rate of any member, because the fastest clock determines how
     /// early a lease can expire.
-    pub fn on_rate(&mut self, rate: u64) {
+    pub(crate) fn on_rate(&mut self, rate: u64) {
         self.rate_max = self.rate_max.max(rate);
     }
 
@@ -128,19 +128,19 @@ impl Leases {
     }
 
     /// Records that a client has requested the revocation of `lease`.
-    pub fn on_revoke_requested(&mut self, lease: i64) {
+    pub(crate) fn on_revoke_requested(&mut self, lease: i64) {
         self.revoke_requested.insert(lease);
     }
 
     /// Records that a renewal request for `lease` has arrived at a member.
-    pub fn on_renewal_requested(&mut self, now_ns: u64, lease: i64) {
+    pub(crate) fn on_renewal_requested(&mut self, now_ns: u64, lease: i64) {
         if let Some(tracked) = self.leases.get_mut(&lease) {
             tracked.extended_ns = now_ns;
         }
     }
 
     /// Returns the last committed index that this checker has processed.
-    pub fn processed_index(&self) -> u64 {
+    pub(crate) fn processed_index(&self) -> u64 {
         self.processed_index
     }
 
@@ -335,7 +335,7 @@ impl Leases {
 
     /// Checks that no lease is overdue for expiration. The cluster must have been healthy, with a
     /// single leader, since `since_ns`. Returns whether all leases have expired or been revoked.
-    pub fn check_all_expire(
+    pub(crate) fn check_all_expire(
         &self,
         facts: &mut Facts,
         now_ns: u64,
@@ -377,7 +377,7 @@ impl Leases {
     /// Returns the longest TTL of any live lease, converted to nanoseconds of simulation time.
     /// Members' clocks drift, so the result is the time that the TTL takes to elapse on the slowest
     /// possible clock.
-    pub fn longest_ns(&self) -> u64 {
+    pub(crate) fn longest_ns(&self) -> u64 {
         let live = self.leases.values().filter(|it| it.ended_ns.is_none());
         let longest = live.map(|tracked| true_duration_ns(tracked.ttl, RATE_MIN));
         longest.max().unwrap_or(0)
@@ -386,7 +386,7 @@ impl Leases {
     /// Checks the lease revocations that a member applied at the Raft indexes
     /// `before + 1..=applied`. Each revocation must delete all keys attached to the lease and no
     /// other keys, in a single revision.
-    pub fn check_keys(
+    pub(crate) fn check_keys(
         &self,
         facts: &mut Facts,
         ledger: &Ledger,

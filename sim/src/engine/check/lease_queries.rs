@@ -20,7 +20,7 @@ use super::{Checked, Facts, show};
 ///
 /// The query covers the lease `queried_id`, or all leases if `queried_id` is `None`.
 /// `arrival_index` is the commit index at the time when the query arrived.
-pub fn check_listed(
+pub(crate) fn check_listed(
     facts: &mut Facts,
     ledger: &Ledger,
     member: MemberId,
@@ -55,7 +55,7 @@ pub fn check_listed(
 
 /// Checks that the keys in a `LeaseTimeToLive` response are exactly the keys attached to the lease
 /// in the member's store.
-pub fn check_attached(
+pub(crate) fn check_attached(
     facts: &mut Facts,
     member: MemberId,
     response: &pb::LeaseTimeToLiveResponse,
@@ -88,7 +88,7 @@ pub fn check_attached(
 /// - A new leader extends all leases by an election timeout.
 /// - A leader that was paused extends all leases by the length of the pause. The leader measures
 ///   the pause on its own clock, which may run fast.
-pub fn check_remaining_ttl(
+pub(crate) fn check_remaining_ttl(
     facts: &mut Facts,
     member: MemberId,
     response: &pb::LeaseTimeToLiveResponse,

@@ -96,7 +96,7 @@ impl Ledger {
     }
 
     /// Returns the indexes of the committed entries with this request ID.
-    pub fn indexes_of(&self, id: u64) -> &[u64] {
+    pub(crate) fn indexes_of(&self, id: u64) -> &[u64] {
         self.by_id.get(&id).map_or(&[], Vec::as_slice)
     }
 

@@ -14,7 +14,7 @@ use crate::runtime::record::summary;
 
 /// Returns whether `error` comes from applying a committed Raft entry to the store. Other errors,
 /// such as timeouts, do not reveal whether the request was applied or with what result.
-pub fn is_apply_error(error: &RequestError) -> bool {
+pub(crate) fn is_apply_error(error: &RequestError) -> bool {
     auth::is_auth_error(error)
         || matches!(
             error,

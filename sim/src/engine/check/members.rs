@@ -68,7 +68,7 @@ impl Members {
     }
 
     /// Returns whether `holds` is true for a majority of the voters.
-    pub fn have_quorum(&self, holds: impl Fn(MemberId) -> bool) -> bool {
+    pub(crate) fn have_quorum(&self, holds: impl Fn(MemberId) -> bool) -> bool {
         2 * self.voters.iter().filter(|voter| holds(**voter)).count() > self.voters.len()
     }
 }
@@ -133,7 +133,7 @@ impl MembershipHistory {
     /// The result differs from [`Self::at`] only at the start of the Raft log. The first entries
     /// add the initial members one at a time, in ID order. A member that joins later receives those
     /// entries from the leader, so for a while it might know only some of the initial members.
-    pub fn known_at(&self, applied: u64) -> Members {
+    pub(crate) fn known_at(&self, applied: u64) -> Members {
         let initial = &self.at(0).voters;
         let applied_count = usize::try_from(applied).unwrap_or(usize::MAX);
         if !(1..initial.len()).contains(&applied_count) {

@@ -11,7 +11,7 @@ const READY_PERCENT: u64 = 90;
 /// Checks that `learner` had caught up when `leader` accepted its promotion to voter.
 /// `leader_index` is a lower bound on the last log index that the leader had fsynced.
 /// `learner_index` is the highest log index that the learner has ever fsynced.
-pub fn check_accepted(
+pub(crate) fn check_accepted(
     facts: &mut Facts,
     leader: MemberId,
     learner: MemberId,

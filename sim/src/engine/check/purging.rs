@@ -27,7 +27,7 @@ impl CheckpointIndexes {
     }
 
     /// Checks that a member's checkpoint is not ahead of its applied index.
-    pub fn check_applied(&self, facts: &mut Facts, member: MemberId, applied: u64) -> Checked {
+    pub(crate) fn check_applied(&self, facts: &mut Facts, member: MemberId, applied: u64) -> Checked {
         let checkpoint_index = self.index_of(member);
         facts.check("raft.purge-order", checkpoint_index <= applied, || {
             format!(
@@ -90,7 +90,7 @@ impl CheckpointIndexes {
 
     /// Checks that the member's checkpoint covers all Raft entries below the index `before`. The
     /// member is about to purge those entries from its WAL.
-    pub fn check_purge(&self, facts: &mut Facts, member: MemberId, before: u64) -> Checked {
+    pub(crate) fn check_purge(&self, facts: &mut Facts, member: MemberId, before: u64) -> Checked {
         check_covered(facts, member, before, self.index_of(member))
     }
 }
@@ -101,7 +101,7 @@ impl CheckpointIndexes {
 ///
 /// `removed` is the number of deleted segments. `segment_starts` holds the first index of each
 /// remaining segment.
-pub fn check_purged(
+pub(crate) fn check_purged(
     facts: &mut Facts,
     member: MemberId,
     (before, removed): (u64, usize),

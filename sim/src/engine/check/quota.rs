@@ -30,7 +30,7 @@ pub struct QuotaUsage {
 }
 
 /// Checks that a successful request fit within the quota, both on arrival and when it was applied.
-pub fn check_success(
+pub(crate) fn check_success(
     facts: &mut Facts,
     member: MemberId,
     request: &pb::InternalRaftRequest,
@@ -61,7 +61,7 @@ pub fn check_success(
 /// Checks that a no-space error from applying `request` was justified: the request's size plus the
 /// database size could have reached the quota. `peak_bytes` is an upper bound on the database size
 /// at the time that the member applied the request.
-pub fn check_no_space(
+pub(crate) fn check_no_space(
     facts: &mut Facts,
     member: MemberId,
     request: &pb::InternalRaftRequest,

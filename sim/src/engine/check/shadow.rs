@@ -103,7 +103,7 @@ impl ShadowLog {
     }
 
     /// Returns a copy of the entries up to and including index `last`.
-    pub fn up_to(&self, last: u64) -> Vec<Entry> {
+    pub(crate) fn up_to(&self, last: u64) -> Vec<Entry> {
         self.0[..last as usize].to_vec()
     }
 }
@@ -168,7 +168,7 @@ impl Shadow {
     ///
     /// - The member's log is durable up to `index`, or was durable up to `index` during `term`.
     /// - The leader of a later term has overwritten the appended entries.
-    pub fn has_reached(&self, term: u64, index: u64) -> bool {
+    pub(crate) fn has_reached(&self, term: u64, index: u64) -> bool {
         if term == self.hard_state.term {
             return self.durable.last() >= index;
         }

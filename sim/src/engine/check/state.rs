@@ -31,7 +31,7 @@ pub fn everything() -> pb::RangeRequest {
 
 /// Checks a member's revision and compact revision. Both must equal the values that result from
 /// applying the committed log up to the member's applied index.
-pub fn check_revisions(
+pub(crate) fn check_revisions(
     facts: &mut Facts,
     ledger: &Ledger,
     member: MemberId,

@@ -25,7 +25,7 @@ pub struct Voter {
 
 /// Returns the error with which `--strict-reconfig-check` must reject `change`, or `None` if the
 /// change must be allowed.
-pub fn expected_rejection(change: &MembersChange, voters: &[Voter]) -> Option<RequestError> {
+pub(crate) fn expected_rejection(change: &MembersChange, voters: &[Voter]) -> Option<RequestError> {
     let count = |holds: fn(&Voter) -> bool| voters.iter().filter(|voter| holds(voter)).count();
     let (started, connected) = (count(|it| it.has_started), count(|it| it.is_connected));
     let quorum_after_add = quorum(voters.len() + 1);

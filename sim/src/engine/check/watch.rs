@@ -138,7 +138,7 @@ impl WatchChecker {
     /// Checks `cursor`, the revision from which a member will continue to deliver events for this
     /// watch. Continuing from that revision must neither skip an event nor repeat one.
     /// `start_revision` is the start revision that the client requested.
-    pub fn check_cursor(
+    pub(crate) fn check_cursor(
         &self,
         facts: &mut Facts,
         ledger: &Ledger,

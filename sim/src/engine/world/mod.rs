@@ -153,7 +153,7 @@ impl World {
 
     /// Sets the leaders' policies for automatic membership management.
     #[must_use]
-    pub fn with_policies(mut self, policies: Policies) -> Self {
+    pub(crate) fn with_policies(mut self, policies: Policies) -> Self {
         self.cx.setup.policies = policies;
         self
     }

@@ -228,7 +228,7 @@ pub fn write_with_headline(
 
 /// Like [`write_with_headline`], for a failure that a checker outside the simulator found. That
 /// checker supplies the `evidence`.
-pub fn write_with_evidence(
+pub(crate) fn write_with_evidence(
     path: &Path,
     report: &HtmlReport<'_>,
     headline: &Headline,

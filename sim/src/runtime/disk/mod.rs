@@ -229,13 +229,13 @@ impl SimDisk {
     }
 
     /// Injects a lost write: the next sync succeeds, but does not store one of its sectors.
-    pub fn lose_next_write(&self) {
+    pub(crate) fn lose_next_write(&self) {
         self.state.borrow_mut().write_fault = Some(WriteFault::Lost);
     }
 
     /// Injects a misdirected write: the next sync succeeds, but stores one of its sectors at the
     /// wrong offset.
-    pub fn misdirect_next_write(&self) {
+    pub(crate) fn misdirect_next_write(&self) {
         self.state.borrow_mut().write_fault = Some(WriteFault::Misdirected);
     }
 
@@ -282,7 +282,7 @@ impl SimDisk {
     }
 
     /// Sets the probability that a power loss tears an unsynced sector, in parts per million.
-    pub fn set_torn(&self, ppm: u32) {
+    pub(crate) fn set_torn(&self, ppm: u32) {
         self.state.borrow_mut().faults.torn_ppm = ppm;
     }
 
@@ -303,7 +303,7 @@ impl SimDisk {
 
     /// Like [`Self::durable_copy`], but copies the contents only of files whose paths start with
     /// `prefix`. The other files exist in the copy but are empty.
-    pub fn durable_copy_of(&self, prefix: &str) -> Self {
+    pub(crate) fn durable_copy_of(&self, prefix: &str) -> Self {
         let state = self.state.borrow();
         let copy = Self::new(state.stream.clone(), DiskFaults::default());
         copy.state.borrow_mut().tree = state.tree.durable_only(prefix);

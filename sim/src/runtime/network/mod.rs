@@ -234,7 +234,7 @@ impl Network {
 
     /// Turns off the loss, duplication, reordering, bandwidth limit and queue limit that
     /// [`NetworkOptions`] sets for all links. Faults added with [`Self::add_fault`] stay active.
-    pub fn make_reliable(&mut self) {
+    pub(crate) fn make_reliable(&mut self) {
         self.options.loss_ppm = 0;
         self.options.repeat_ppm = 0;
         self.options.overtake_ppm = 0;
@@ -401,7 +401,7 @@ impl Network {
     }
 
     /// Returns the condition of a link, for simulating peer traffic other than Raft messages.
-    pub fn link_status(&mut self, from: MemberId, to: MemberId) -> LinkStatus {
+    pub(crate) fn link_status(&mut self, from: MemberId, to: MemberId) -> LinkStatus {
         let options = self.options;
         let (link, _) = self.link(from, to);
         let delay_ns = link
@@ -431,7 +431,7 @@ impl Network {
 
     /// Ends the fault with index `fault` on every link that it affects. Returns the messages that
     /// were held back while their link was cut, and that can now be delivered.
-    pub fn end_fault(&mut self, now_ns: u64, fault: usize) -> Vec<Delivery> {
+    pub(crate) fn end_fault(&mut self, now_ns: u64, fault: usize) -> Vec<Delivery> {
         self.retain_faults(now_ns, |(by, _)| *by != fault)
     }
 

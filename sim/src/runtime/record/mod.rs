@@ -397,7 +397,7 @@ impl Record {
     }
 
     /// Returns the display name of an event location, such as `m1` or `client 2`.
-    pub fn location_name(&self, location: EventLocation) -> String {
+    pub(crate) fn location_name(&self, location: EventLocation) -> String {
         match location {
             EventLocation::Member(member) => self.name(member),
             EventLocation::Client(number) => format!("client {number}"),
@@ -427,12 +427,12 @@ impl Record {
     }
 
     /// Returns the index of the operation with this request ID.
-    pub fn by_ticket(&self, ticket: u64) -> Option<usize> {
+    pub(crate) fn by_ticket(&self, ticket: u64) -> Option<usize> {
         self.ticket_operations.get(&ticket).copied()
     }
 
     /// Returns the index of the client operation that an event belongs to, if any.
-    pub fn operation_at(&self, event_index: EventIndex) -> Option<usize> {
+    pub(crate) fn operation_at(&self, event_index: EventIndex) -> Option<usize> {
         match self.events.get(event_index)?.what {
             EventKind::Begins(it)
             | EventKind::Asked(it)
@@ -443,14 +443,14 @@ impl Record {
     }
 
     /// Returns the last event at or before the virtual time `at_ns`.
-    pub fn at_time(&self, at_ns: u64) -> EventIndex {
+    pub(crate) fn at_time(&self, at_ns: u64) -> EventIndex {
         let after = self.events.partition_point(|event| event.at_ns <= at_ns);
         after.saturating_sub(1)
     }
 
     /// Returns the first event whose [`Event::number`] is at least `number`. If there is no such
     /// event, returns the last event.
-    pub fn at_number(&self, number: u64) -> EventIndex {
+    pub(crate) fn at_number(&self, number: u64) -> EventIndex {
         let before = self.events.partition_point(|event| event.number < number);
         before.min(self.events.len().saturating_sub(1))
     }

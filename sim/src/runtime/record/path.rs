@@ -30,7 +30,7 @@ impl Record {
     }
 
     /// Returns every term in which some member wrote an entry at `index`.
-    pub fn terms_of(&self, index: u64) -> Vec<u64> {
+    pub(crate) fn terms_of(&self, index: u64) -> Vec<u64> {
         let entries = self.entries.range((index, 0)..=(index, u64::MAX));
         entries.map(|((_, term), _)| *term).collect()
     }

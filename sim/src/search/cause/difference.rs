@@ -92,7 +92,7 @@ impl Difference {
 
     /// Returns three lists of trace lines: the last events that both runs share, the next events of
     /// the failing run, and the next events of the passing run.
-    pub fn side_by_side(&self) -> [Vec<String>; 3] {
+    pub(crate) fn side_by_side(&self) -> [Vec<String>; 3] {
         let before = self.event.saturating_sub(CONTEXT_LINES).max(1)..self.event;
         let after = self.event..self.event + CONTEXT_LINES;
         let lines =

@@ -111,7 +111,7 @@ impl Headline {
 
     /// Sets the "Where to look" line to the event at which the run first went wrong.
     #[must_use]
-    pub fn with_origin(mut self, origin: &Origin) -> Self {
+    pub(crate) fn with_origin(mut self, origin: &Origin) -> Self {
         let (event, step_kind) = (origin.event, origin.occasion);
         let location = panic_location(&origin.damage);
         let location = location.as_deref().unwrap_or("the module is unknown");

@@ -126,7 +126,7 @@ impl Cause {
     /// Finds the part of the run in which the failure probability rises the most. Returns the two
     /// adjacent points of [`Self::curve`] that enclose this part, or `None` if the rise is less
     /// than 20 percentage points.
-    pub fn deciding(&self) -> Option<(&Likelihood, &Likelihood)> {
+    pub(crate) fn deciding(&self) -> Option<(&Likelihood, &Likelihood)> {
         steepest_rise(&self.curve)
     }
 }

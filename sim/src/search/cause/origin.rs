@@ -80,7 +80,7 @@ impl Origin {
     /// Returns whether two failing runs probably hit the same bug. This requires that both runs
     /// first went wrong in the same kind of simulator step, such as a WAL append, and that the
     /// failures in those steps are equivalent.
-    pub fn is_like(&self, other: &Self) -> bool {
+    pub(crate) fn is_like(&self, other: &Self) -> bool {
         self.occasion == other.occasion && self.damage.is_equivalent(&other.damage)
     }
 }

@@ -57,13 +57,13 @@ impl Database {
     /// Verifies the whole-file checksum, which Quorate adds to each bbolt file that it writes.
     /// Skips the check if the file has no checksum. Also skips it if the bbolt library has modified
     /// the file since Quorate wrote it, because bbolt does not update the checksum.
-    pub fn verify_checksum(&self) -> Result<(), DatabaseError> {
+    pub(crate) fn verify_checksum(&self) -> Result<(), DatabaseError> {
         self.verify_checksum_with_progress(|_| {})
     }
 
     /// Like [`Self::verify_checksum`], but calls `on_read` with the size of each chunk that it
     /// reads.
-    pub fn verify_checksum_with_progress(
+    pub(crate) fn verify_checksum_with_progress(
         &self,
         mut on_read: impl FnMut(usize),
     ) -> Result<(), DatabaseError> {

@@ -42,7 +42,7 @@ use super::json::{null_is_empty, to_go_json};
 use crate::primitives::types::{Index, MemberId, Revision, Term};
 
 /// The initial auth revision, before any user or role has changed.
-pub const AUTH_REVISION_FIRST: u64 = 1;
+pub(crate) const AUTH_REVISION_FIRST: u64 = 1;
 
 /// All state in a `db` file except the MVCC history.
 #[derive(Clone, Debug, Default, PartialEq)]

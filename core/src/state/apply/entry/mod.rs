@@ -18,7 +18,7 @@ use crate::primitives::types::LeaseId;
 
 /// The maximum length of a user or role name, in bytes. etcd stores these names as bbolt keys, and
 /// an etcd member crashes if a name exceeds bbolt's key size limit.
-pub const NAME_BYTES_MAX: usize = KEY_BYTES_MAX;
+pub(crate) const NAME_BYTES_MAX: usize = KEY_BYTES_MAX;
 
 /// Decodes the request in a Raft entry of type `EntryNormal`. The decoder is as lenient as etcd's,
 /// and accepts the same nesting depth. The caller's stack must be large enough for that depth.

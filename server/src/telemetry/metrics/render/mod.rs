@@ -7,7 +7,7 @@ mod repair;
 mod vitals;
 mod work;
 
-pub use self::vitals::render_start;
+pub(crate) use self::vitals::render_start;
 
 use super::exposition::Exposition;
 use super::grpc::{CODES, METHODS};
@@ -17,7 +17,7 @@ use crate::host::process::ProcessStats;
 
 impl Metrics {
     /// Returns the body of the `/metrics` response.
-    pub fn render(&self, gauges: &Gauges) -> String {
+    pub(crate) fn render(&self, gauges: &Gauges) -> String {
         let mut out = Exposition::default();
         self.write_server(gauges, &mut out);
         self.write_consensus(gauges, &mut out);

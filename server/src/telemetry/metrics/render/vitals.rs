@@ -12,7 +12,7 @@ use crate::vitals::Vitals;
 
 /// Renders the metrics that are available during startup, while the member is still loading its
 /// data.
-pub fn render_start(vitals: &Vitals) -> String {
+pub(crate) fn render_start(vitals: &Vitals) -> String {
     let mut out = Exposition::default();
     write_vitals(vitals, &mut out);
     super::write_process(&mut out);

@@ -68,7 +68,7 @@ impl Contract {
 
     /// Returns whether a condition has held on `member` or on one of its links since the latest
     /// observation.
-    pub fn is_impaired(&self, member: u64) -> bool {
+    pub(crate) fn is_impaired(&self, member: u64) -> bool {
         let involves = |on: Scope| match on {
             Scope::Link(one, other) => one == member || other == member,
             _ => on == Scope::Member(member),

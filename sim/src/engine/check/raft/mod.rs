@@ -89,7 +89,7 @@ impl Raft {
     }
 
     /// Returns the checker's copy of a member's Raft log and hard state.
-    pub fn shadow(&self, member: MemberId) -> &Shadow {
+    pub(crate) fn shadow(&self, member: MemberId) -> &Shadow {
         &self.members[&member].shadow
     }
 
@@ -105,7 +105,7 @@ impl Raft {
 
     /// Returns whether a quorum has synced the committed `entry` to disk. The quorum can be from
     /// the Raft configuration in which the entry was committed, or from any later configuration.
-    pub fn on_quorum(&self, entry: &Entry) -> bool {
+    pub(crate) fn on_quorum(&self, entry: &Entry) -> bool {
         let after = self.applied_before_commit.get(entry.index as usize - 1);
         self.on_quorum_since(entry, after.copied().unwrap_or(0))
     }
@@ -220,7 +220,7 @@ impl Raft {
     }
 
     /// Returns the highest term in which a leader was elected, or 0 if there is none.
-    pub fn newest_leader_term(&self) -> u64 {
+    pub(crate) fn newest_leader_term(&self) -> u64 {
         let newest = self.leaders.last_key_value();
         newest.map_or(0, |(term, _)| *term)
     }
@@ -234,7 +234,7 @@ impl Raft {
     ///
     /// `entries` are the entries that the leader has just appended. Only entries from its current
     /// `term` count as its own proposals. `applied` is the leader's applied index.
-    pub fn check_proposed(
+    pub(crate) fn check_proposed(
         &self,
         facts: &mut Facts,
         leader: MemberId,
@@ -481,7 +481,7 @@ impl Raft {
     }
 
     /// Records that a member's process has stopped, so it is no longer a leader.
-    pub fn on_stop(&mut self, member: MemberId) {
+    pub(crate) fn on_stop(&mut self, member: MemberId) {
         let tracked = self.members.get_mut(&member).expect(UNTRACKED);
         tracked.position.leads = false;
     }
