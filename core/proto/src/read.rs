@@ -134,7 +134,9 @@ impl Wire {
 /// correspond to those of [`ReadError`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trouble {
+    /// The input is not a valid message.
     Malformed,
+    /// The messages are nested too deeply.
     TooDeep,
 }
 

@@ -87,7 +87,7 @@ impl TestDisk {
 
     /// Makes a single mutating disk operation fail with a disk-full error. The failure occurs when
     /// the operation counter, [`TestDisk::operations`], equals `operation`.
-    pub(crate) fn fail_once(&self, operation: usize) {
+    pub fn fail_once(&self, operation: usize) {
         self.0.borrow_mut().fail_once = Some(operation);
     }
 
@@ -105,13 +105,13 @@ impl TestDisk {
 
     /// Sets how many times the WAL is allowed to retry an operation that failed because the disk is
     /// full.
-    pub(crate) fn allow_retries(&self, retries: u32) {
+    pub fn allow_retries(&self, retries: u32) {
         self.0.borrow_mut().retries_max = retries;
     }
 
     /// Returns the number of buffers that file reads have returned and that callers still hold. On
     /// a real disk, each such buffer would keep a file memory-mapped.
-    pub(crate) fn live_maps(&self) -> usize {
+    pub fn live_maps(&self) -> usize {
         let maps = &mut self.0.borrow_mut().maps;
         maps.retain(|map| !map.is_unique());
         maps.len()

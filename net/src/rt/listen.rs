@@ -139,4 +139,63 @@ mod tests {
         assert_eq!(bound("0.0.0.0:7").as_deref(), Some("0.0.0.0:7"));
         assert_eq!(bound("[::]:7"), None);
     }
+
+    fn bind_tcp(host_port: &str, reuse_port: bool) -> io::Result<Bound> {
+        let options = ListenOptions {
+            reuse_port,
+            ..ListenOptions::default()
+        };
+        listen(host_port, options).map(Bound::Tcp)
+    }
+
+    #[test]
+    fn port_is_exclusive_and_reusable_right_after_close() {
+        let first = bind_tcp("127.0.0.1:0", false).unwrap();
+        let address = first.local_address().unwrap();
+        let error = bind_tcp(&address, false).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
+        let error = bind_tcp(&address, true).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
+        drop(first);
+        bind_tcp(&address, false).unwrap();
+    }
+
+    #[test]
+    fn accepted_connections_have_tcp_keepalive() {
+        let bound = bind_tcp("127.0.0.1:0", false).unwrap();
+        let address = bound.local_address().unwrap();
+        let Bound::Tcp(listener) = bound else {
+            panic!("expected a TCP listener")
+        };
+        let _client = std::net::TcpStream::connect(address).unwrap();
+        listener.set_nonblocking(false).unwrap();
+        let (accepted, _) = listener.accept().unwrap();
+        let accepted = SockRef::from(&accepted);
+        assert!(accepted.keepalive().unwrap());
+        let silence = accepted.tcp_keepalive_time().unwrap();
+        assert_eq!(silence, std::time::Duration::from_secs(30));
+    }
+
+    #[test]
+    fn port_is_shared_only_with_reuse_port() {
+        let first = bind_tcp("127.0.0.1:0", true).unwrap();
+        let address = first.local_address().unwrap();
+        bind_tcp(&address, true).unwrap();
+        bind_tcp(&address, false).unwrap_err();
+    }
+
+    #[test]
+    fn unix_socket_replaces_a_stale_file_and_is_removed_on_drop() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("s.sock");
+        drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
+        assert!(path.exists(), "the stale socket file remains");
+        let bound = Bound::unix(&path).unwrap();
+        assert!(path.exists());
+        drop(bound);
+        assert!(!path.exists());
+        std::fs::write(&path, "not a socket").unwrap();
+        Bound::unix(&path).unwrap_err();
+        assert!(path.exists());
+    }
 }

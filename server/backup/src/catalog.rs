@@ -100,18 +100,6 @@ pub(crate) fn cluster_path(cluster: u64) -> String {
     format!("{cluster:016x}")
 }
 
-impl Cluster {
-    /// Returns the expired objects, in the order in which to delete them. An object is expired if
-    /// no restore to a time between `now - retention` and `now` needs it.
-    ///
-    /// Deleting the objects is safe only if all of the cluster's timelines (Raft log backups) come
-    /// from the same Raft log. The caller must ensure that.
-    pub(crate) fn expired_objects(&self, now: Moment, retention: Duration) -> Vec<&Object> {
-        let timelines: Vec<_> = self.timelines.iter().collect();
-        expired(&timelines, now, retention, Duration::MAX)
-    }
-}
-
 /// Returns the snapshots and log segments that can be deleted. The function finds the newest
 /// snapshot that is older than `retention`, and returns everything before that snapshot.
 ///
@@ -231,6 +219,11 @@ impl Timeline {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+
+    fn expired_objects(cluster: &Cluster, now: Moment, retention: Duration) -> Vec<&Object> {
+        let timelines: Vec<_> = cluster.timelines.iter().collect();
+        expired(&timelines, now, retention, Duration::MAX)
+    }
     use crate::object::{segment_path, snapshot_path};
 
     const HOUR: i64 = 3_600_000;
@@ -299,7 +292,7 @@ pub(crate) mod tests {
         ]);
         let expired_at = |now: i64, hours: u64| -> Vec<(u64, u64)> {
             let retention = Duration::from_secs(3600 * hours);
-            let objects = catalog.clusters[0].expired_objects(Moment(now * HOUR), retention);
+            let objects = expired_objects(&catalog.clusters[0], Moment(now * HOUR), retention);
             let numbers = |object: &&Object| (object.bytes, object.last());
             objects.iter().map(numbers).collect()
         };
@@ -336,8 +329,11 @@ pub(crate) mod tests {
     #[test]
     fn idle_cluster_keeps_its_newer_snapshots() {
         let catalog = catalog(&[TimelineSpec("a", &[(9, 10), (1, 10), (5, 10)], &[])]);
-        let expired =
-            catalog.clusters[0].expired_objects(Moment(10 * HOUR), Duration::from_secs(4 * 3600));
+        let expired = expired_objects(
+            &catalog.clusters[0],
+            Moment(10 * HOUR),
+            Duration::from_secs(4 * 3600),
+        );
         let times: Vec<_> = expired.iter().map(|object| object.time).collect();
         assert_eq!(times, [Moment(HOUR)]);
     }

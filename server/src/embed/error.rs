@@ -94,8 +94,7 @@ impl Error {
             StartError::Listen { .. } => ErrorKind::Listen,
             StartError::DataDirectory { .. } => ErrorKind::DataDirectory,
             StartError::Bootstrap(error) => bootstrap_kind(error),
-            StartError::NotOffered(_)
-            | StartError::ClientSecurity(_)
+            StartError::ClientSecurity(_)
             | StartError::PeerSecurity(_)
             | StartError::Memory(_)
             | StartError::Tracing(_)

@@ -267,7 +267,7 @@ pub(crate) fn has_space(measure: impl FnOnce() -> bool) -> bool {
 /// connection stays open until its buffered data has been written.
 ///
 /// The server sets the option only while data is waiting to be sent. The reason is that the option
-/// also affects TCP keepalive probes (see `io::listener`). On an idle connection, it would delay
+/// also affects TCP keepalive probes (see `quorate_net::rt::listen`). On an idle connection, it would delay
 /// the detection of a dead client.
 ///
 /// Returns the timeout if the platform lacks the option, so that the caller must enforce it.

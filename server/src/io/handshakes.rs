@@ -63,16 +63,9 @@ struct PendingConnection {
 }
 
 impl Handshakes {
-    /// Starts the handshake thread, which exits when the last handle is dropped.
-    pub(crate) fn start(threads: Vec<IoThreadSender>) -> io::Result<Self> {
-        Self::start_with_vitals(threads, Arc::default())
-    }
-
-    /// Like [`Self::start`], and reports expired client certificates to `vitals`.
-    pub(crate) fn start_with_vitals(
-        threads: Vec<IoThreadSender>,
-        vitals: Arc<Vitals>,
-    ) -> io::Result<Self> {
+    /// Starts the handshake thread, which exits when the last handle is dropped. It reports
+    /// expired client certificates to `vitals`.
+    pub(crate) fn start(threads: Vec<IoThreadSender>, vitals: Arc<Vitals>) -> io::Result<Self> {
         let (sender, pending) = mpsc::channel(QUEUE_MAX);
         Runtime::new()?.start("tls", ThreadPriority::Normal, move || {
             run(pending, threads, vitals)
@@ -80,21 +73,9 @@ impl Handshakes {
         Ok(Self(sender))
     }
 
-    /// Queues a connection for its handshake. Waits while the queue is full.
+    /// Queues a connection for its handshake. Waits while the queue is full. `permit` counts the
+    /// connection against the listener's limit until the socket is closed.
     pub(crate) async fn begin(
-        &self,
-        stream: Detached,
-        remote: Remote,
-        kind: Traffic,
-        tls_config: ListenerTls,
-    ) {
-        self.begin_with_permit(stream, remote, kind, tls_config, None)
-            .await;
-    }
-
-    /// Like [`Self::begin`], but also holds `permit` until the socket is closed. The permit counts
-    /// the connection against the listener's connection limit.
-    pub(crate) async fn begin_with_permit(
         &self,
         stream: Detached,
         remote: Remote,

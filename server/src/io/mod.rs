@@ -9,7 +9,6 @@ mod endpoints;
 mod exchange;
 pub(crate) mod handshakes;
 mod http2;
-pub(crate) mod listener;
 mod local_member;
 pub(crate) mod peer;
 mod stream_limit;
@@ -130,7 +129,12 @@ impl IoThread {
 
 /// Assigns a connection to the thread with the fewest connections. Waits while that thread's queue
 /// is full.
-pub(crate) async fn assign(threads: &[IoThreadSender], stream: Detached, remote: Remote, kind: Traffic) {
+pub(crate) async fn assign(
+    threads: &[IoThreadSender],
+    stream: Detached,
+    remote: Remote,
+    kind: Traffic,
+) {
     dispatch(threads, stream, remote, kind, ConnectionSetup::default()).await;
 }
 

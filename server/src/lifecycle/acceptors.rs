@@ -38,8 +38,7 @@ impl Acceptors {
     ) -> std::io::Result<Self> {
         let secure = match security {
             Some(security) => {
-                let handshakes =
-                    Handshakes::start_with_vitals(io_threads.clone(), Arc::clone(vitals))?;
+                let handshakes = Handshakes::start(io_threads.clone(), Arc::clone(vitals))?;
                 Some((handshakes, security))
             }
             None => None,
@@ -118,7 +117,7 @@ async fn accept_forever(
             }
             Destination::Secure(handshakes, tls_config) => {
                 handshakes
-                    .begin_with_permit(stream, remote, traffic, tls_config.clone(), Some(permit))
+                    .begin(stream, remote, traffic, tls_config.clone(), Some(permit))
                     .await;
             }
         }

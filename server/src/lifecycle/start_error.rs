@@ -16,7 +16,8 @@ pub(crate) enum StartError {
         /// The error from the operating system.
         source: std::io::Error,
     },
-    /// This kind of listener is not supported, such as TLS under madsim.
+    /// The simulated network has no such listener, as for TLS.
+    #[cfg(madsim)]
     #[error("quorate: listening on {0} is not supported")]
     NotOffered(String),
     /// The client TLS configuration is invalid or cannot be loaded.

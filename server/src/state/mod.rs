@@ -114,18 +114,8 @@ pub(crate) struct ServerState {
     pub(crate) compacted_size_bytes: AtomicU64,
     /// Whether the store can serve a linearizable read at once, as in a cluster of one member.
     pub(crate) skips_read_index: AtomicBool,
-    checkpoint: Mutex<CheckpointInfo>,
     /// The watch gauges of each event loop.
     watches: Mutex<Vec<Arc<WatchGauges>>>,
-}
-
-/// The size and hash of a checkpoint. All fields are zero until the first checkpoint is written.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct CheckpointInfo {
-    /// The file size in bytes.
-    pub bytes: u64,
-    /// The CRC-32C of the bbolt buckets, keys and values in the checkpoint.
-    pub hash: u32,
 }
 
 impl ServerState {
@@ -180,7 +170,6 @@ impl ServerState {
             size_bytes: AtomicU64::new(0),
             compacted_size_bytes: AtomicU64::new(0),
             skips_read_index: AtomicBool::new(false),
-            checkpoint: Mutex::default(),
             watches: Mutex::default(),
         };
         state.copy_hot_fields(&status);
@@ -267,16 +256,6 @@ impl ServerState {
         };
         let counted = self.view.range(&everything).ok()?;
         u64::try_from(counted.count).ok()
-    }
-
-    /// Returns the size and hash of the latest checkpoint that this process has recorded.
-    pub(crate) fn checkpoint(&self) -> CheckpointInfo {
-        *lock(&self.checkpoint)
-    }
-
-    /// Records the size and hash of a new checkpoint.
-    pub(crate) fn set_checkpoint(&self, checkpoint: CheckpointInfo) {
-        *lock(&self.checkpoint) = checkpoint;
     }
 
     /// Creates and registers the watch gauges for a new event loop.

@@ -60,11 +60,11 @@ impl Phase {
 
 /// A shared counter that increases whenever the disk makes progress.
 #[derive(Clone, Debug, Default)]
-pub struct Activity(Arc<AtomicU64>);
+pub(crate) struct Activity(Arc<AtomicU64>);
 
 impl Activity {
     /// Records that the disk has made progress.
-    pub fn record(&self) {
+    pub(crate) fn record(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 

@@ -33,10 +33,7 @@ fn dependencies_point_down() {
         ("etcd-cli", ""),
         ("daemon", ""),
         ("backup", "net core proto"),
-        (
-            "server",
-            "backup daemon etcd-cli net client core proto",
-        ),
+        ("server", "backup daemon etcd-cli net client core proto"),
         ("ctl", "daemon etcd-cli net client core proto"),
         ("utl", "server backup daemon etcd-cli net core proto"),
         ("release", ""),

@@ -43,7 +43,9 @@ pub struct Finding {
     pub key: String,
     /// Whether the key prevents startup.
     pub is_fatal: bool,
+    /// The key's fault, for a message.
     pub problem: &'static str,
+    /// The change that fixes it.
     pub remedy: &'static str,
 }
 

@@ -23,20 +23,25 @@ const BINARY_TAG: &str = "tag:yaml.org,2002:binary";
 /// that it refers to.
 #[derive(Clone, Debug)]
 pub struct Node {
+    /// The line number.
     pub line: usize,
+    /// The value.
     pub data: Data,
     depth: usize,
     /// The keys of a mapping that lost a value, because they repeat or are in a later document.
     discarded_keys: Rc<[String]>,
 }
 
+/// The content of a [`Node`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Data {
+    /// No value.
     Null,
     /// The unparsed text of a scalar. The text is parsed later, according to the type of the flag
     /// being set. For example, `name: 1.10` stays the string `1.10` instead of becoming a number.
     Scalar(Rc<str>),
+    /// A list of values.
     Sequence(Rc<[Node]>),
     /// Key-value pairs with distinct keys.
     Mapping(Rc<[(Node, Node)]>),

@@ -95,13 +95,10 @@ impl Fold for Prefixer<'_> {
 #[cfg(test)]
 mod tests {
     use prost::Message as _;
-    use quorate_testkit::allocation::{CountingAllocator, peak_bytes};
+    use quorate_testkit::allocation::peak_bytes;
     use quorate_testkit::requests::{delete, field, get, operation, put, txn};
 
     use super::*;
-
-    #[global_allocator]
-    static ALLOCATOR: CountingAllocator = CountingAllocator;
 
     fn prefixed(txn: &pb::TxnRequest) -> PrefixedTxn {
         PrefixedTxn::new(&Namespace::new("p/"), txn.encode_to_vec().into()).unwrap()

@@ -8,7 +8,8 @@ use std::ops::Range;
 use super::value::{Counter, Gauge, HistogramSnapshot};
 
 /// The HTTP `Content-Type` of the `/metrics` response.
-pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
+pub(crate) const CONTENT_TYPE: &str =
+    "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
 
 /// Label (name, value) pairs, which must be sorted by name.
 pub(super) type Labels<'a> = &'a [(&'a str, &'a str)];

@@ -72,6 +72,7 @@ pub(crate) const CODES: [&str; 17] = [
 
 /// Returns the index in [`METHODS`] of a path such as `/etcdserverpb.KV/Put`, or `None` if the
 /// method has no metrics.
+#[cfg(test)]
 pub(crate) fn method_index(path: &str) -> Option<usize> {
     Rpc::from_path(path)?.metrics_index()
 }

@@ -37,12 +37,11 @@ pub(crate) use self::backups::BackupMetrics;
 pub(crate) use self::checks::CheckSample;
 pub(crate) use self::clients::{Client, Cost, Costs};
 pub(crate) use self::exposition::CONTENT_TYPE;
-pub(crate) use self::grpc::{CODES, METHODS, Method, MethodMetrics, MethodType, method_index};
+pub(crate) use self::grpc::{CODES, METHODS, MethodMetrics, MethodType};
 pub(crate) use self::per_thread::{REQUEST_TYPES, ThreadMetrics};
 pub(crate) use self::render::render_start;
 pub(crate) use self::value::{Buckets, Counter, Gauge, Histogram, HistogramSnapshot};
 pub(crate) use self::work::WorkMetrics;
-pub(crate) use crate::host::process::file_descriptor_limit;
 
 /// Exponential latency buckets from 1 ms to 8 s.
 const FROM_1_MS: Buckets = Buckets::seconds(&doubling::<14>(0.001));
@@ -343,7 +342,12 @@ impl Metrics {
 
     /// Records the result of the health check `name`. `kind` is the endpoint that ran it, `livez`
     /// or `readyz`.
-    pub(crate) fn record_health_check(&self, kind: &'static str, name: &'static str, succeeded: bool) {
+    pub(crate) fn record_health_check(
+        &self,
+        kind: &'static str,
+        name: &'static str,
+        succeeded: bool,
+    ) {
         let mut checks = lock(&self.health_checks);
         let check = checks.entry((kind, name)).or_default();
         check.last_succeeded = succeeded;

@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::clients::{self, Client, Costs, Usage};
-use super::grpc::{METHODS, MethodMetrics, method_index};
+#[cfg(test)]
+use super::grpc::method_index;
+use super::grpc::{METHODS, MethodMetrics};
 use super::value::{Buckets, Counter, Histogram, doubling};
 use super::{FROM_1_MS, HistogramSnapshot, lock};
 
@@ -111,7 +113,7 @@ impl ThreadMetrics {
         }
     }
 
-    /// Returns a method's metrics, given its index from [`method_index`].
+    /// Returns a method's metrics, given its index in [`METHODS`].
     pub(crate) fn method(&self, index: usize) -> &MethodMetrics {
         &self.methods[index]
     }

@@ -92,7 +92,12 @@ pub(crate) fn check_permit(
 
 /// Checks a member's auth-enabled flag and auth revision against `expected`, the reference model's
 /// auth state.
-pub(crate) fn check_rules(facts: &mut Facts, member: MemberId, rules: &Rules, expected: &Auth) -> Checked {
+pub(crate) fn check_rules(
+    facts: &mut Facts,
+    member: MemberId,
+    rules: &Rules,
+    expected: &Auth,
+) -> Checked {
     let found = (rules.is_enabled(), rules.revision());
     let wanted = (expected.enabled, expected.revision);
     facts.check("auth.decision", found == wanted, || {

@@ -33,7 +33,11 @@ pub struct FinalState {
 /// Checks that a stall is justified. Call this function when the cluster makes no progress although
 /// all faults have ended. The stall is justified only if at most half of the members have intact
 /// disks, because then no quorum can hold the whole Raft log.
-pub(crate) fn check_stall_is_justified(facts: &mut Facts, intact: usize, members: usize) -> Checked {
+pub(crate) fn check_stall_is_justified(
+    facts: &mut Facts,
+    intact: usize,
+    members: usize,
+) -> Checked {
     facts.check("converge.live", 2 * intact <= members, || {
         format!(
             "the cluster is not making progress, although {intact} of its {members} members have \

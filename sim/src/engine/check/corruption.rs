@@ -81,7 +81,13 @@ impl Corruption {
     /// member that proposed the alarm. If the proposer's own data is corrupted, this check allows
     /// the alarm to blame a healthy member. etcd can do the same, because its leader assumes that
     /// its own data is correct.
-    pub(crate) fn on_alarm(&self, facts: &mut Facts, voters: usize, id: u64, member: MemberId) -> Checked {
+    pub(crate) fn on_alarm(
+        &self,
+        facts: &mut Facts,
+        voters: usize,
+        id: u64,
+        member: MemberId,
+    ) -> Checked {
         facts.check("corruption.no-false-alarm", self.any_altered(), || {
             format!(
                 "CORRUPT was raised for {}, but no data was corrupted",

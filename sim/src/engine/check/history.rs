@@ -462,7 +462,11 @@ impl Recorder {
     /// Records that the client's pending operation has returned or timed out. `attach_response`
     /// must return the operation with the client's response added, or unchanged if there was no
     /// response.
-    pub(crate) fn on_return(&mut self, client: u64, attach_response: impl FnOnce(Operation) -> Operation) {
+    pub(crate) fn on_return(
+        &mut self,
+        client: u64,
+        attach_response: impl FnOnce(Operation) -> Operation,
+    ) {
         if let Some(operation) = self.pending.remove(&client) {
             self.history.0.push(attach_response(operation));
         }

@@ -12,7 +12,12 @@ use super::shadow::ShadowLog;
 use super::{Checked, Facts, show};
 
 /// Checks that the quorums before and after the membership change at `index` overlap.
-pub(crate) fn check_step(facts: &mut Facts, index: u64, before: &Members, after: &Members) -> Checked {
+pub(crate) fn check_step(
+    facts: &mut Facts,
+    index: u64,
+    before: &Members,
+    after: &Members,
+) -> Checked {
     let quorum = |members: &Members| members.voters.len() / 2 + 1;
     let all = before.voters.union(&after.voters).count();
     let intersect = quorum(before) + quorum(after) > all;

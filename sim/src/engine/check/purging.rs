@@ -27,7 +27,12 @@ impl CheckpointIndexes {
     }
 
     /// Checks that a member's checkpoint is not ahead of its applied index.
-    pub(crate) fn check_applied(&self, facts: &mut Facts, member: MemberId, applied: u64) -> Checked {
+    pub(crate) fn check_applied(
+        &self,
+        facts: &mut Facts,
+        member: MemberId,
+        applied: u64,
+    ) -> Checked {
         let checkpoint_index = self.index_of(member);
         facts.check("raft.purge-order", checkpoint_index <= applied, || {
             format!(

@@ -125,6 +125,7 @@ fn simulated() {
 }
 
 #[rustfmt::skip]
+#[expect(unused_qualifications, reason = "the page shows no imports")]
 #[test]
 fn acknowledged_put_is_readable() {
     quorate_sim::embedded::check("put", 0..100, |cluster| {
