@@ -22,7 +22,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-use benchmarks::{availability, compare, floor, kubernetes, memory, scaling};
+use benchmarks::{availability, compare, floor, kubernetes, memory, pauses, scaling};
 use conformance::{auth_matrix, differential, encodings};
 use faults::{hostile, kill, lifecycle, migrate, repair};
 
@@ -56,7 +56,7 @@ enum Command {
     /// Measure how much one high-volume client raises the latency of other clients.
     Greedy(compare::greedy::Options),
     /// Measure worst-case put latency during lists, hashing, backups and compaction.
-    Pauses(scaling::pauses::Options),
+    Pauses(pauses::Options),
     /// Compare the cost of every RPC and background job with etcd at two sizes, along each
     /// dimension that can grow.
     Scaling(scaling::Options),
@@ -109,7 +109,7 @@ async fn execute(command: Command) -> Result<bool, String> {
         Command::Memory(options) => memory::run(&options).await,
         Command::Kubernetes(options) => kubernetes::run(&options).await,
         Command::Greedy(options) => compare::greedy::run(&options),
-        Command::Pauses(options) => scaling::pauses::run(&options),
+        Command::Pauses(options) => pauses::run(&options),
         Command::Scaling(options) => scaling::run(&options),
         Command::Floor(options) => floor::run(&options),
         Command::Load(options) => compare::load::run(&options),

@@ -12,6 +12,7 @@ pub(crate) mod floor;
 pub(crate) mod kubernetes;
 pub(crate) mod memory;
 mod output;
+pub(crate) mod pauses;
 pub(crate) mod scaling;
 mod stalls;
 mod threads;

@@ -28,6 +28,7 @@ pub(crate) enum Pace {
 pub(crate) struct Call {
     /// The scheduled send time.
     pub(crate) due: Instant,
+    pub(crate) sent: Instant,
     pub(crate) completed: Instant,
     /// The last response message, or `None` if the server rejected the request.
     pub(crate) response: Option<Bytes>,
@@ -106,6 +107,7 @@ impl Connection {
                 }
                 let call = Call {
                     due,
+                    sent: now,
                     completed: now,
                     response: None,
                 };

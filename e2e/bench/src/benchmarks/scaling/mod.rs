@@ -11,7 +11,6 @@ mod calls;
 mod cases;
 mod fixture;
 mod meter;
-pub(crate) mod pauses;
 mod probe;
 mod report;
 mod watch_stream;

@@ -40,16 +40,12 @@ pub(crate) struct Dataset {
 }
 
 impl Dataset {
-    pub(crate) fn new(keys: usize, value_bytes: usize) -> Self {
+    pub(crate) fn small(keys: usize) -> Self {
         Self {
             keys,
             key_padding: 0,
-            value_bytes,
+            value_bytes: 16,
         }
-    }
-
-    pub(crate) fn small(keys: usize) -> Self {
-        Self::new(keys, 16)
     }
 
     pub(super) fn key(&self, index: usize) -> String {

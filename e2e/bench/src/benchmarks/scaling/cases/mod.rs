@@ -24,7 +24,6 @@ use serde::Serialize;
 use super::SIZE_FACTOR;
 use super::fixture::Fixture;
 pub(super) use dataset::Dataset;
-pub(super) use store::MAINTENANCE;
 
 pub(super) const DIMENSIONS: [&Dimension; 14] = [
     &store::KEYS,

@@ -1,8 +1,5 @@
 //! The dimensions that grow the current contents of the store: keys, key size and value size.
 
-use std::thread;
-use std::time::Duration;
-
 use quorate_proto::etcdserverpb::range_request::SortTarget;
 
 use super::dataset::at;
@@ -118,24 +115,6 @@ pub(super) const VALUE_SIZE: Dimension = Dimension {
     ],
 };
 
-/// The cases of the `pauses` benchmark, which chooses the dataset.
-pub(in crate::benchmarks::scaling) const MAINTENANCE: Dimension = Dimension {
-    name: "maintenance",
-    base_size: 0,
-    // Every key is written twice, so half of the data is history.
-    fill: |it| (0..2).try_for_each(|_| fill(it, it.dataset)),
-    cases: &[
-        Case::constant("rest", rest),
-        Case::linear("list", RANGE_STREAM.run),
-        Case::linear("hash-kv", HASH_KV.run),
-        Case::linear("hash", jobs::hash),
-        Case::linear("defragment", jobs::defragment),
-        Case::linear("backup", jobs::snapshot),
-        Case::linear("join", jobs::add_learner),
-        Case::linear("compact", jobs::compact),
-    ],
-};
-
 const REPLAY: Case = Case::linear("watch from the first revision", replay);
 const LIST: Case = Case::linear("list", |it| kv::list(it, LATEST));
 const RANGE_STREAM: Case = Case::linear("RangeStream", |it| kv::stream(it, LATEST));
@@ -161,14 +140,6 @@ pub(super) fn fill(fixture: &mut Fixture, dataset: Dataset) -> Result<(), String
     fixture.dataset = dataset;
     fixture.old_revision = fixture.revision()?;
     Ok(())
-}
-
-/// Measures a server without background work.
-fn rest(fixture: &mut Fixture) -> Result<(), String> {
-    fixture.measure(|_| {
-        thread::sleep(Duration::from_secs(3));
-        Ok(())
-    })
 }
 
 fn last_created(fixture: &mut Fixture) -> Result<(), String> {
