@@ -1,5 +1,7 @@
 //! The API through which the simulator starts, controls and observes a member under madsim.
 
+use std::error::Error;
+
 use quorate_core::protocol::interface::StopReason;
 use tokio::time::{Instant, sleep};
 
@@ -9,7 +11,7 @@ use crate::host;
 pub use crate::host::backup::BackupTarget;
 pub use crate::host::director::{Director, EXITED, ThreadBody, UsageProbe, direct};
 use crate::lifecycle::shutdown::SHUTDOWN_TIMEOUT;
-pub use crate::lifecycle::start_error::StartError;
+use crate::lifecycle::start_error::StartError;
 use crate::lifecycle::{self, Control, Exit, Stage};
 use crate::telemetry::log::lines;
 
@@ -17,7 +19,7 @@ use crate::telemetry::log::lines;
 pub const SHUTDOWN_TIMED_OUT: &str = "shutdown timed out";
 
 /// Runs a member on a simulated machine until it receives a signal or stops itself.
-pub async fn run_member<D>(config: Config, disk: D) -> Result<(), StartError>
+pub async fn run_member<D>(config: Config, disk: D) -> Result<(), impl Error>
 where
     D: quorate_core::primitives::disk::Disk + Clone + 'static,
 {

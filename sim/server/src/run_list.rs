@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_sim::scenario::{self, Scenario};
 
-use crate::scenario::{approximations, options};
+use crate::scenario::{approximations, translate};
 
 /// The runs that a command executes, and the scenarios that it skips.
 #[derive(Default)]
@@ -36,7 +36,7 @@ impl RunList {
             for scenario in scenario::find(path).map_err(|error| error.to_string())? {
                 let (mut supported, mut count, mut reason) = (Vec::<u64>::new(), 0, None);
                 for seed in seeds.0..seeds.1 {
-                    match options(&scenario, seed) {
+                    match translate(&scenario, seed) {
                         Ok(_) => {
                             supported.push(seed);
                             for how in approximations(&scenario, seed) {

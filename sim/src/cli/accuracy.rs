@@ -23,8 +23,8 @@ use super::{artifacts, emit, exit_code};
 
 /// The approximate CPU time allowed for minimizing one failing run.
 const SHRINK_LIMIT: Duration = Duration::from_secs(60);
-/// The same limit for `injected-bugs --modules`. It is small, because the module must be right for a run of
-/// any length.
+/// The same limit for `injected-bugs --modules`. It is small, because the module must be right
+/// for a run of any length.
 const MODULES_SHRINK_LIMIT: Duration = Duration::from_millis(200);
 /// The percentage of the bugs for which `injected-bugs --modules` must name the right module.
 const RIGHT_PERCENT_MIN: usize = 80;

@@ -311,7 +311,7 @@ impl TcpStream {
     }
 
     /// Returns the remote address.
-    pub(crate) fn peer_addr(&self) -> io::Result<SocketAddr> {
+    pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         Ok(self.peer)
     }
 

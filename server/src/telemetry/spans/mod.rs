@@ -19,7 +19,9 @@ pub(crate) use self::operations::{OperationSpan, StreamedRange, TraceContext};
 #[cfg(not(madsim))]
 pub(crate) use self::otlp::{CallSpan, CallTracer};
 #[cfg(madsim)]
-pub use self::simulated::{CallSpan, CallTracer, OperationSpan, StreamedRange, TraceContext};
+pub(crate) use self::simulated::{
+    CallSpan, CallTracer, OperationSpan, StreamedRange, TraceContext,
+};
 
 #[cfg(madsim)]
 mod simulated {
@@ -28,7 +30,7 @@ mod simulated {
 
     /// An uninhabited stub for the tracer, because tracing is disabled under madsim.
     #[derive(Debug)]
-    pub enum CallTracer {}
+    pub(crate) enum CallTracer {}
 
     impl CallTracer {
         pub(crate) fn open(_: &crate::config::Tracing) -> Result<Self, String> {
@@ -40,7 +42,7 @@ mod simulated {
         }
 
         /// Unreachable, because the type is uninhabited.
-        pub fn begin(&self, _: &str, _: &HeaderMap) -> Option<Box<CallSpan>> {
+        pub(crate) fn begin(&self, _: &str, _: &HeaderMap) -> Option<Box<CallSpan>> {
             match *self {}
         }
     }
@@ -48,48 +50,48 @@ mod simulated {
     /// A stub for the tracing span of a gRPC call. The type has no values, because tracing is
     /// disabled under madsim.
     #[derive(Debug)]
-    pub enum CallSpan {}
+    pub(crate) enum CallSpan {}
 
     impl CallSpan {
         /// Unreachable, because the type is uninhabited.
-        pub fn end(self: Box<Self>, _: i32) {
+        pub(crate) fn end(self: Box<Self>, _: i32) {
             match *self {}
         }
 
         /// Unreachable, because the type is uninhabited.
-        pub fn inside(&self) -> TraceContext {
+        pub(crate) fn inside(&self) -> TraceContext {
             match *self {}
         }
     }
 
     /// An empty stub for a call's trace context, because tracing is disabled under madsim.
     #[derive(Clone, Copy, Debug)]
-    pub struct TraceContext;
+    pub(crate) struct TraceContext;
 
     impl TraceContext {
         /// Returns the empty trace context.
-        pub fn of<T>(_: &tonic::Request<T>) -> Self {
+        pub(crate) fn of<T>(_: &tonic::Request<T>) -> Self {
             Self
         }
 
         /// Returns `None`, because tracing is disabled under madsim.
-        pub fn begin<T>(&self, _: &T) -> Option<OperationSpan> {
+        pub(crate) fn begin<T>(&self, _: &T) -> Option<OperationSpan> {
             None
         }
     }
 
     /// An uninhabited stub for an operation's span, because tracing is disabled under madsim.
     #[derive(Debug)]
-    pub enum OperationSpan {}
+    pub(crate) enum OperationSpan {}
 
     impl OperationSpan {
         /// Unreachable, because the type is uninhabited.
-        pub fn granted(&mut self, _: i64) {
+        pub(crate) fn granted(&mut self, _: i64) {
             match *self {}
         }
     }
 
     /// Marks a range request as belonging to a `RangeStream` call.
     #[derive(Debug)]
-    pub struct StreamedRange<'a>(pub &'a pb::RangeRequest);
+    pub(crate) struct StreamedRange<'a>(pub &'a pb::RangeRequest);
 }

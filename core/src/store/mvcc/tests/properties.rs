@@ -170,7 +170,7 @@ impl Harness {
                 let expected = self.model.range(&request);
                 assert_eq!(
                     self.store.view().range(&request),
-                    expected.clone().map_err(Into::into),
+                    expected.clone(),
                     "{request:?}"
                 );
                 if let (Ok(listing), Ok(expected)) = (self.store.view().list(&request), expected) {
@@ -192,7 +192,7 @@ impl Harness {
                         .is_ok_and(|it| it.compact_revision == compacted)
                 {
                     let actual = self.store.view().hash_kv(Revision(revision));
-                    assert_eq!(actual, expected.map_err(Into::into), "hash at {revision}");
+                    assert_eq!(actual, expected, "hash at {revision}");
                 }
             }
             Step::Evict => crate::testing::evict_all(&self.store.view()),
@@ -337,7 +337,7 @@ proptest! {
         harness.check();
         for revision in 1..=harness.model.revision {
             let request = pb::RangeRequest { revision, ..super::range("\0", "\0") };
-            prop_assert_eq!(harness.store.view().range(&request), harness.model.range(&request).map_err(Into::into));
+            prop_assert_eq!(harness.store.view().range(&request), harness.model.range(&request));
         }
     }
 }

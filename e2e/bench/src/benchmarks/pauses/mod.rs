@@ -24,6 +24,8 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
+use quorate_etcd_cli::table::Table;
+
 use crate::benchmarks::stalls::Stalls;
 use crate::benchmarks::threads::concurrently;
 use crate::error::Context as _;
