@@ -41,7 +41,8 @@ use crate::state::apply::{entry, quota_cost};
 
 /// A member is stalled once it has had no space for entries for this many election timeouts.
 const STALL_TIMEOUTS: u32 = 3;
-/// A member rejoins once only its own WAL has kept it full for this many election timeouts.
+/// A member whose data would fit, but not next to its WAL, discards both and rejoins after this
+/// many election timeouts.
 const REJOIN_TIMEOUTS: u32 = 10;
 /// A member whose checkpoints fail is full once its WAL is this many times the size at which a
 /// checkpoint is normally due. The limit exists because every start replays that WAL.
@@ -79,7 +80,7 @@ pub struct SpaceStatus {
     pub room_bytes: Option<u64>,
     /// The bytes of entries that the member accepts until the next measurement.
     pub allowance_bytes: u64,
-    /// The space for buffering a snapshot for a slow client. `None` if the space is unknown.
+    /// How much the backups buffered for slow clients can grow. `None` if the space is unknown.
     pub spool_bytes: Option<u64>,
 }
 
@@ -131,7 +132,7 @@ impl Node {
         self.space.planner.on_measured(self.cx.now, measured);
         let peers = self.peer_space();
         let demand = self.demand(peers);
-        // A second snapshot waits for the first, and could hold the space that installing it needs.
+        // Discard a queued snapshot, which may hold the space that the current restore needs.
         if self.cx.consensus.is_restoring() && !self.space.planner.fits_now(demand.data_bytes) {
             self.snapshots.discard_incoming(&mut self.cx);
         }
@@ -205,7 +206,7 @@ impl Node {
         if has_memory_changed || may_be_outdated {
             self.update_space_status(self.peer_space());
         }
-        // Before its publication, a restarted member may not have applied the latest alarms.
+        // Until it has published its attributes, a restarted member may lack the latest alarms.
         if self.cx.can_propose_internal() && self.upkeep.is_published() {
             let health = self.adaptive.as_ref().map(|it| &it.monitor);
             let severity = self.space.severity();
@@ -274,7 +275,7 @@ impl Node {
             state,
             shortage,
             rejects_writes: false,
-            is_stalled: !has_space && space.is_stalled(&self.cx),
+            is_stalled: !has_space && space.has_stall_timeout_elapsed(&self.cx),
             room_bytes: Some(room_bytes),
             allowance_bytes: allowance_bytes.min(plan.wal_limit_bytes),
             spool_bytes: Some(plan.spool_growth_bytes),
@@ -327,7 +328,7 @@ impl Node {
                 || checkpoint_will_start,
             is_purging: awaits_release && has_recent_progress,
             has_wal_only_allowance: space.planner.wal_only_allowance_bytes(demand) > 0,
-            stays_stalled: space.is_stalled(cx) && has_no_allowance,
+            stays_stalled: space.has_stall_timeout_elapsed(cx) && has_no_allowance,
             is_leader: cx.consensus.is_leader(),
             is_needed,
         }
@@ -337,7 +338,7 @@ impl Node {
     fn allowance_bytes_in(&self, state: SpaceState, plan: Plan, demand: Demand) -> u64 {
         match state {
             SpaceState::Normal | SpaceState::SlowCheckpoint | SpaceState::AtLimit => {
-                // A segment is purged only by a checkpoint that reaches into the next one, so that
+                // A segment is purged only by a checkpoint whose index is in a later one, so that
                 // checkpoint may need one more entry. Any allowance above zero admits an entry.
                 let checkpoint_needs_entry = plan.wants_checkpoint
                     && self.checkpoints.is_current(&self.cx)
@@ -424,7 +425,7 @@ impl Space {
     }
 
     /// Returns whether entries have had no space for [`STALL_TIMEOUTS`] election timeouts.
-    fn is_stalled(&self, cx: &Context) -> bool {
+    fn has_stall_timeout_elapsed(&self, cx: &Context) -> bool {
         cx.now.since(self.had_space_at) >= cx.config.election_timeout() * STALL_TIMEOUTS
     }
 
@@ -480,7 +481,7 @@ impl Space {
         matches!(cost, Ok(Some(bytes)) if bytes > 0)
     }
 
-    /// Tells the checkpoint schedule whether a checkpoint fits, and whether a shortage needs one.
+    /// Tells the checkpoint schedule whether a checkpoint fits, and whether one is due.
     pub(super) fn advice(&self, cx: &Context) -> Advice {
         let plan = self.plan.unwrap_or_default();
         let store = &cx.state.store;

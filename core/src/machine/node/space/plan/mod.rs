@@ -16,9 +16,10 @@
 //! - *Expendable files* count as available space, because the member deletes them when it needs
 //!   that space. They are the *spare segment* (the preallocated next one), the *optional files*
 //!   (copies kept for diagnosis), and the *spools* (backups that are buffered for slow clients).
-//! - The *reserve* is a fixed safety margin: 16 MB with the default segments of 64 MB.
-//! - The *pacing margin* is a tenth of the part of the next checkpoint that is not written yet. It
-//!   shrinks as that checkpoint is written, so clients slow down instead of waiting until the end.
+//! - A segment has 64 MB by default, but at most a sixteenth of the capacity.
+//! - The *reserve* is a fixed safety margin, of 16 MB by default.
+//! - The *pacing margin* is a tenth of the part of the next checkpoint that is not written yet. The
+//!   progress of that checkpoint releases it gradually, so writes continue in the meantime.
 //!
 //! The formulas below are for one volume. [`Budget::on_two_volumes`] has those for a WAL on its own
 //! volume.
@@ -36,10 +37,10 @@
 //! ```
 //!
 //! **When must it checkpoint?** A checkpoint is due when it would free more than the *surplus*,
-//! which is about when the closed segments have used half of the original headroom. The surplus is
-//! the headroom minus two further claims: the spools, and the *snapshot excess*, by which a
-//! snapshot from the leader would be larger than this member's data. These claims bring a
-//! checkpoint forward, but do not reduce the allowance.
+//! which is about when the closed segments have used half of the headroom that the last checkpoint
+//! left. The surplus is the headroom minus two further claims: the spools, and the *snapshot
+//! excess*, by which a snapshot from the leader would be larger than this member's data. These
+//! claims bring a checkpoint forward, but do not reduce the allowance.
 //!
 //! ```text
 //! surplus = min(headroom - snapshot excess, WAL headroom) - spools
@@ -47,13 +48,17 @@
 //!
 //! **How large may the data become?** In the long run, each byte of data needs 2.2 bytes: 2 for the
 //! old and the new checkpoint, 0.1 for the pacing margin, and 0.1 for the WAL between checkpoints.
-//! The *room* is how much the data can still grow. Negative room makes a member *full*: its disk
-//! cannot take more data. The allowance does not depend on the room, so deletes still work.
+//! The *room* is how much the data can still grow. The allowance does not depend on the room, so
+//! deletes work without any.
 //!
 //! ```text
 //! data limit = (capacity - active segment - next segment - reserve) / 2.2
 //! room       = data limit - data - snapshot excess
 //! ```
+//!
+//! A member is *full* if its disk cannot take more data. That has three causes: the room is
+//! negative, checkpoints keep failing while the WAL grows, or no checkpoint can free space, for
+//! example because another program has filled the volume.
 //!
 //! # Example
 //!
@@ -72,6 +77,7 @@
 //! | It ends and purges 640   | 1000 |  640 |       0 |      644 |       322 |  480 | not wanted |
 //! | The data grows too large | 1500 |   64 |       0 |      170 |        85 |  -20 | not wanted |
 //!
+//! A checkpoint purges only the segments that were closed when it started, which are 640 MB here.
 //! Only the last row shows a full member: a long WAL delays entries, but does not reduce the room.
 //!
 //! The plan does not cover a snapshot that arrives during a checkpoint. One of the two may then
@@ -80,8 +86,7 @@
 //! # Files
 //!
 //! - `planner` tracks the capacity from one measurement to the next, and makes the plans.
-//! - `state` decides what a full member does. A member is also full if no checkpoint can free
-//!   space, for example because another program has filled the volume.
+//! - `state` decides what a full member does.
 //! - `wal_limit` computes the hard limit for entries, which holds in every state.
 //! - `sizing` converts between the size of the data and the size of a volume.
 
@@ -139,7 +144,8 @@ pub(crate) struct Plan {
     pub(crate) wal_limit_bytes: u64,
     /// How much the data can grow before the member is full. It is negative beyond that.
     pub(crate) room_bytes: i64,
-    /// Whether the next checkpoint fits once the expendable and the replaced files are gone.
+    /// Whether the next checkpoint fits once the expendable files are deleted, and the files that
+    /// the last checkpoint replaced have released their space.
     pub(crate) checkpoint_will_fit: bool,
     /// Whether that checkpoint will fit, and would free enough space to be due.
     pub(crate) wants_checkpoint: bool,

@@ -12,16 +12,17 @@ use crate::primitives::types::Time;
 use crate::protocol::interface::DiskSpace;
 
 /// A replaced file may keep its space for this long, plus a second for each
-/// [`RELEASE_BYTES_PER_SECOND`] of data. The values that are read from it must first be pointed at
-/// the new checkpoint.
+/// [`RELEASE_BYTES_PER_SECOND`] of data. Its file-backed values must first move to the new
+/// checkpoint.
 const RELEASE_TIME_MIN: Duration = Duration::from_secs(10);
 const RELEASE_BYTES_PER_SECOND: u64 = 32 << 20;
-/// A checkpoint on request needs only the reserve divided by this number as its margin.
+/// A checkpoint that must not wait, as for a defragmentation, needs only the reserve divided by
+/// this number as its margin.
 const BARE_MARGIN_DIVISOR: i64 = 4;
 /// Rejected writes are a flood once they exceed the reserve divided by this number.
 const FLOOD_DIVISOR: i64 = 4;
-/// A follower that cannot fit the leader's snapshot still leaves space for one of its capacity
-/// divided by this number. It can then recover once enough keys are deleted.
+/// A follower that cannot fit the leader's snapshot still leaves space for a smaller one: its
+/// capacity divided by this number. It can then recover once enough keys are deleted.
 const SMALL_SNAPSHOT_DIVISOR: u64 = 16;
 
 /// The space that the member's files can use on each volume: the free space plus those files. If
@@ -107,7 +108,7 @@ impl Planner {
     }
 
     /// Returns a volume's measured capacity, or its previous one if replaced files can explain the
-    /// loss. They are larger than half a segment, so a smaller loss is due to another program.
+    /// loss. A replaced file exceeds half a segment, so a smaller loss is due to another program.
     fn assumed_capacity_bytes(&self, previous_bytes: i64, measured_bytes: i64) -> i64 {
         let lost_bytes = previous_bytes - measured_bytes;
         let half_segment_bytes = next_segment_bytes(&self.space, measured_bytes) / 2;
@@ -165,10 +166,13 @@ impl Planner {
 
     /// Returns the allowance in [`LastResort`](super::SpaceState::LastResort).
     ///
-    /// It is normally unlimited, so that deletes can commit. The exception is a volume that has
-    /// lost capacity to another program, while etcd members keep proposing puts that NOSPACE then
-    /// rejects. Those puts could grow the WAL until no checkpoint fits even after the capacity
-    /// returns, so the allowance is that of the volume at its peak capacity.
+    /// It is normally unlimited, so that deletes can commit. It is limited only if all of these hold:
+    ///
+    /// - Another program has taken so much of the volume that no checkpoint fits.
+    /// - The WAL is flooded with puts that NOSPACE rejects. Peers that run etcd propose those.
+    /// - The member would recover if the volume returned to its peak capacity.
+    ///
+    /// The allowance is then the one at that capacity, so that the flood cannot prevent a recovery.
     pub(crate) fn last_resort_allowance_bytes(&self, demand: Demand) -> u64 {
         let flood_bytes_min = reserve_bytes(self.space.segment_max) / FLOOD_DIVISOR;
         let is_flooded = signed(demand.rejected_bytes) > flood_bytes_min;

@@ -11,13 +11,13 @@ const SPACE_PER_DATA_BYTE: Ratio = Ratio::new(11, 5);
 const VOLUME_PER_BYTE_WITH_ONE_SEGMENT: Ratio = Ratio::new(16, 15);
 const VOLUME_PER_BYTE_WITH_TWO_SEGMENTS: Ratio = Ratio::new(8, 7);
 
-/// Returns the largest data size that `space_bytes` can keep up to date. That space excludes the
+/// Returns the largest data size whose checkpoints fit in `space_bytes`. That space excludes the
 /// reserve and the WAL's active and next segments.
 pub(super) fn data_limit_bytes(space_bytes: i64) -> i64 {
     SPACE_PER_DATA_BYTE.divide_rounding_toward_zero(space_bytes)
 }
 
-/// Returns the smallest volume on which a member can keep `data_bytes` up to date.
+/// Returns the smallest volume on which a member can keep checkpointing `data_bytes`.
 pub fn volume_bytes_min(data_bytes: u64) -> u64 {
     let without_segments_bytes = without_segments_bytes(data_bytes);
     let volume_bytes =
@@ -29,11 +29,11 @@ pub fn volume_bytes_min(data_bytes: u64) -> u64 {
 
 /// Returns the smallest volume on which a member can take over from etcd. etcd's `db` file, of
 /// `file_bytes`, and its last WAL segment stay until the first checkpoint has replaced them.
-pub fn migration_bytes_min(data_bytes: u64, file_bytes: u64, holds_wal: bool) -> u64 {
+pub fn migration_bytes_min(data_bytes: u64, file_bytes: u64, is_wal_on_volume: bool) -> u64 {
     // etcd's file takes the place of the old checkpoint, but can be larger.
     let file_excess_bytes = file_bytes.saturating_sub(data_bytes);
     let without_wal_bytes = without_segments_bytes(data_bytes).saturating_add(file_excess_bytes);
-    if !holds_wal {
+    if !is_wal_on_volume {
         return without_wal_bytes;
     }
     let with_etcd_segment_bytes = without_wal_bytes.saturating_add(segment_bytes_max());

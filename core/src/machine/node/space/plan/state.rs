@@ -8,7 +8,7 @@
 //! | `AtLimit`        | yes  | yes                         | the plan's allowance              |
 //! | `WalOnly`        | yes  | no                          | all but the space for a snapshot  |
 //! | `Aside`          | yes  | no                          | none                              |
-//! | `LastResort`     | yes  | no                          | all remaining space               |
+//! | `LastResort`     | yes  | no                          | up to the WAL's hard limit        |
 
 /// How a member uses its volume. The states are ordered by severity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,7 +26,7 @@ pub enum SpaceState {
     /// The member has stepped aside: it stores no entries, and the quorum does not need it. A
     /// follower keeps its remaining space for a snapshot, and a leader transfers leadership.
     Aside,
-    /// The quorum needs this member, so entries may use all remaining space.
+    /// The quorum needs this member, so entries may use the space of the next checkpoint too.
     LastResort,
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct Facts {
     pub(crate) is_purging: bool,
     /// Whether the member would have an allowance in [`SpaceState::WalOnly`].
     pub(crate) has_wal_only_allowance: bool,
-    /// Whether the member is stalled, has no allowance, and gets none from the new plan.
+    /// Whether the member is stalled, and both the previous allowance and the new one are zero.
     pub(crate) stays_stalled: bool,
     pub(crate) is_leader: bool,
     /// Whether the other voters that can free space are too few for a quorum.
@@ -53,7 +53,8 @@ pub(crate) struct Facts {
 impl SpaceState {
     /// Returns the state that follows this one.
     pub(crate) fn next(self, facts: Facts) -> Self {
-        // Space that is about to be freed delays a worse state, but does not end one.
+        // Space that is about to be freed keeps the state from getting worse, but does not yet
+        // improve it.
         let awaits_compaction = facts.is_shrinking && !self.is_full();
         let awaits_purge = facts.is_purging && !self.cannot_free_space();
         let can_free_space = facts.can_store_or_checkpoint || awaits_compaction || awaits_purge;
