@@ -53,10 +53,10 @@ bugs! {
     FailedSyncRepeated = "B16", Some("cockroach#37102"), "a failed fsync is retried and the retry's success is trusted";
     SegmentNameUnsynced = "B17", Some("etcd#6368"), "the WAL directory is not synced after a new segment is created";
     ChecksumIgnored = "B18", Some("etcd#14098, etcd#16596"), "a WAL record with a wrong checksum is accepted";
-    ImageOverwritten = "B19", Some("verdi-raft#51, redisraft#654"), "a checkpoint overwrites the previous one in place instead of replacing it atomically";
+    CheckpointOverwritten = "B19", Some("verdi-raft#51, redisraft#654"), "a checkpoint overwrites the previous one in place instead of replacing it atomically";
     SnapshotsShareFile = "B20", Some("etcd#18055"), "all incoming snapshots are stored under the same file name";
     CheckpointDuringInstall = "B21", Some("etcd#20271"), "a snapshot is installed while a checkpoint is still being written";
-    LogBeforeImage = "B22", Some("tikv#12618"), "the WAL records a snapshot before the snapshot file is durably in place";
+    LogBeforeSnapshot = "B22", Some("tikv#12618"), "the WAL records a snapshot before the snapshot file is durably in place";
     IndexBeforeRows = "B23", Some("etcd#13766"), "a checkpoint records an applied index that is one ahead of its data";
     RowsBeforeIndex = "B24", Some("etcd#14685"), "a checkpoint records an applied index that is one behind its data";
     RevisionFromRows = "B25", Some("etcd#17780"), "a restarted member derives its revision from the newest key revision that survived compaction";

@@ -171,7 +171,7 @@ impl Settings {
         self.legacy_values.iter().any(|(other, _)| *other == legacy)
     }
 
-    /// Copies the value of each legacy flag (a flag from an older etcd version) to the current flag
+    /// Moves the value of each legacy flag (a flag from an older etcd version) to the current flag
     /// that replaces it. Call this after all current flags are set, because a current flag takes
     /// precedence over a legacy flag.
     pub(super) fn apply_legacy(&mut self, notices: &mut Vec<Notice>) {

@@ -49,7 +49,7 @@ pub(super) const FLAGS: &[Flag] = &[
 /// The port for an endpoint that does not specify one.
 const DEFAULT_PORT: u16 = 2379;
 /// The retry delay that is used when `--retry-delay` is zero.
-const RETRY_DELAY_DEFAULT: Duration = Duration::from_secs(300);
+const RETRY_DELAY_IF_ZERO: Duration = Duration::from_secs(300);
 /// The timeout for connecting to an endpoint. The kernel alone would wait for two minutes.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -82,7 +82,7 @@ pub(super) fn run(values: &Arguments, arguments: &[String]) -> Result<(), String
         all: endpoints.into_iter().map(Backend::new).collect(),
         next_index: Mutex::new(0),
         retry_delay: match values.duration("retry-delay") {
-            Duration::ZERO => RETRY_DELAY_DEFAULT,
+            Duration::ZERO => RETRY_DELAY_IF_ZERO,
             delay => delay,
         },
     });
@@ -288,7 +288,7 @@ mod tests {
                 .map(|name| Backend::new(name.to_owned()))
                 .collect(),
             next_index: Mutex::new(0),
-            retry_delay: RETRY_DELAY_DEFAULT,
+            retry_delay: RETRY_DELAY_IF_ZERO,
         };
         let pick = || pool.pick().map(|backend| backend.address.clone());
         let picks: Vec<_> = (0..4).filter_map(|_| pick()).collect();
@@ -326,7 +326,7 @@ mod tests {
         let pool = BackendPool {
             all: [silent, "other".to_owned()].map(Backend::new).into(),
             next_index: Mutex::new(0),
-            retry_delay: RETRY_DELAY_DEFAULT,
+            retry_delay: RETRY_DELAY_IF_ZERO,
         };
         let attempt = || tokio::time::timeout(3 * DIAL_TIMEOUT, pool.dial(&pool.all[0]));
         let error = attempt().await.unwrap().unwrap_err();

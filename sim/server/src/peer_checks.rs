@@ -1,5 +1,5 @@
-//! Checks that every member reopens its streams to every peer. Raft would hide a missing one until
-//! the next election, or by sending each message as a request of its own.
+//! Checks that every member reopens its streams to every peer. A missing stream can go unnoticed
+//! until the next election, or because messages fall back to individual requests.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// streams between two followers into black holes, which only the members' own timeouts end.
 pub(crate) async fn check(timeouts: &ConvergenceTimeouts) -> Checked {
     until_all_live(timeouts.deadline).await?;
-    let Some((ends, limit)) = world::with(choose_black_holes) else {
+    let Some((ends, limit)) = world::with(register_black_holes) else {
         return Ok(());
     };
     network::silence(|from, to| ends.contains(&(from, to)));
@@ -35,7 +35,7 @@ pub(crate) async fn check(timeouts: &ConvergenceTimeouts) -> Checked {
 }
 
 /// Returns the streams between two followers, and the time within which they are replaced.
-fn choose_black_holes(world: &mut World) -> Option<(Vec<Ends>, Duration)> {
+fn register_black_holes(world: &mut World) -> Option<(Vec<Ends>, Duration)> {
     let leader = world.leader().filter(|_| world.seed.is_multiple_of(4))?;
     let mut followers = world
         .machines_with(Role::Voter)

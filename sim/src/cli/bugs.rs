@@ -13,7 +13,7 @@ use super::{CommandResult, accuracy, emit, exit_code};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct InjectedBugs {
-    /// Bugs to inject, such as B07 or old-id [default: all that are not left to the model].
+    /// Bugs to inject, such as B07 or old-id [default: all, except those that only the model checker tests].
     #[arg(value_name = "BUG", value_parser = parse_bug)]
     bugs: Vec<Bug>,
     /// Give up on a bug after this many seeds.
@@ -21,22 +21,22 @@ pub(super) struct InjectedBugs {
     seeds: u64,
     /// Number of independent searches per bug, each starting at a different seed.
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=1000))]
-    trails: u64,
+    searches: u64,
     /// Number of parallel searches [default: one per CPU].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=256))]
     jobs: Option<u64>,
     /// Test the cause analysis: minimize one failure per bug and compare the result with the known
     /// cause.
-    #[arg(long, conflicts_with_all = ["trails", "json"])]
+    #[arg(long, conflicts_with_all = ["searches", "json"])]
     causes: bool,
     /// Check which module the report names for one failure per bug, before and after minimizing.
-    #[arg(long, conflicts_with_all = ["trails", "json", "causes", "groups"])]
+    #[arg(long, conflicts_with_all = ["searches", "json", "causes", "groups"])]
     modules: bool,
     /// With --causes: directory for each bug's scenario, regression test and reports.
     #[arg(long, value_name = "DIR", requires = "causes")]
     out: Option<PathBuf>,
     /// Collect N failures, group them by cause, and check that each group matches one bug.
-    #[arg(long, value_name = "N", conflicts_with_all = ["trails", "json", "causes"], value_parser = clap::value_parser!(u64).range(1..=100_000))]
+    #[arg(long, value_name = "N", conflicts_with_all = ["searches", "json", "causes"], value_parser = clap::value_parser!(u64).range(1..=100_000))]
     groups: Option<u64>,
     /// Print one JSON object per bug instead of a table.
     #[arg(long)]
@@ -66,7 +66,7 @@ impl InjectedBugs {
             return Ok(accuracy::check_groups(&targets, failures, self.seeds, jobs));
         }
         let search = Search {
-            trails: self.trails,
+            searches: self.searches,
             seeds_max: self.seeds,
             jobs,
         };
@@ -78,15 +78,15 @@ impl InjectedBugs {
         let mut finished = 0;
         search.run(&targets, |result| {
             finished += 1;
-            let id = targets[result.hunt].bug.id();
-            let caught = result.catch.as_ref();
+            let id = targets[result.target_index].bug.id();
+            let caught = result.detection.as_ref();
             let outcome = caught.map_or("not found".to_owned(), |it| {
                 format!("caught by {} at seed {}", it.property, it.seed)
             });
-            let total = targets.len() as u64 * self.trails;
+            let total = targets.len() as u64 * self.searches;
             let seconds = result.took.as_secs_f64();
             eprintln!("{finished}/{total} {id}: {outcome}, {seconds:.1} s");
-            rows[result.hunt].searches.push(result);
+            rows[result.target_index].searches.push(result);
         });
         self.print(&rows);
         Ok(exit_code(rows.iter().all(Row::is_found)))
@@ -106,7 +106,7 @@ impl InjectedBugs {
         let id = bug.id();
         if Bug::LEFT_TO_MODEL.contains(&bug) {
             return Err(format!(
-                "{id} is left to the model; run `cargo model replay`"
+                "{id} is tested only by the model checker; run `cargo model replay`"
             ));
         }
         let needs_known_cause = self.causes || self.modules || self.groups.is_some();
@@ -147,8 +147,12 @@ impl Row<'_> {
     /// Returns whether every search caught the bug. A search catches the bug if it finds a seed
     /// that fails with the bug injected and passes without the bug.
     fn is_found(&self) -> bool {
-        let is_caught =
-            |result: &SearchResult| result.catch.as_ref().is_some_and(|it| it.holds_without);
+        let is_caught = |result: &SearchResult| {
+            result
+                .detection
+                .as_ref()
+                .is_some_and(|it| it.passes_without_bug)
+        };
         self.searches.iter().all(is_caught)
     }
 
@@ -156,7 +160,8 @@ impl Row<'_> {
     /// for a failing seed provides one sample. A search that gave up counts as needing infinitely
     /// many seeds. Returns `None` if the percentile is infinite.
     fn seeds_percentile(&self, percent: usize) -> Option<u64> {
-        let needed = |result: &SearchResult| result.catch.as_ref().map_or(u64::MAX, |it| it.seeds);
+        let needed =
+            |result: &SearchResult| result.detection.as_ref().map_or(u64::MAX, |it| it.seeds);
         let mut needed: Vec<_> = self.searches.iter().map(needed).collect();
         needed.sort_unstable();
         let index = (needed.len() * percent).div_ceil(100).max(1) - 1;
@@ -186,13 +191,13 @@ impl Row<'_> {
 
     /// Returns the failing run of each search, skipping the searches in which no run failed.
     fn detections(&self) -> impl Iterator<Item = &Detection> {
-        self.searches.iter().filter_map(|it| it.catch.as_ref())
+        self.searches.iter().filter_map(|it| it.detection.as_ref())
     }
 
-    /// Names the runs, and any seeds that the bug did not make fail.
+    /// Names the suite or scenario, and any seeds that also fail without the bug.
     fn searched_in(&self) -> String {
         let name = self.target.runs.name();
-        let unrelated = self.detections().filter(|it| !it.holds_without);
+        let unrelated = self.detections().filter(|it| !it.passes_without_bug);
         let unrelated: Vec<_> = unrelated.map(|it| it.seed.to_string()).collect();
         match unrelated.is_empty() {
             true => name.to_owned(),
@@ -213,7 +218,7 @@ impl Row<'_> {
             "searched_in": self.target.runs.name(),
             "verdict": if self.is_found() { "found" } else { "missed" },
             "found": self.detections().count(),
-            "trails": self.searches.len(),
+            "searches": self.searches.len(),
             "properties": self.properties(),
             "seeds_median": self.seeds_percentile(50),
             "seeds_95": self.seeds_percentile(95),

@@ -7,6 +7,7 @@ use quorate_net::member_report::{ClientUsage, MemberReport};
 use serde::Serialize;
 use tokio::time::Instant;
 
+use super::advertised::Visit;
 use super::clients::by_cpu_usage;
 use super::diagnosis::{self, MemberState, StatusError};
 use super::finding::{Finding, Unchecked, unchecked};
@@ -74,6 +75,8 @@ pub(crate) async fn examine(
 ) -> Vec<Examination> {
     let collect = async |member: &mut Member| {
         let mut evidence = Evidence::collect(member, deadline).await;
+        // Behind a load balancer, another member may have responded. Its view of the cluster counts
+        // even if no address of its own is reachable, so it must survive the second attempt.
         let witness = evidence.observation.witness.take();
         if member.reroute(&evidence.observation) {
             evidence = Evidence::collect(member, deadline).await;
@@ -83,52 +86,81 @@ pub(crate) async fn examine(
     };
     let collected = join_all(members.iter_mut().map(collect)).await;
     let (evidence, witnesses, visits): (Vec<_>, Vec<_>, Vec<_>) = collected.into_iter().collect();
-    let pairs = || members.iter().zip(&evidence);
-    let all: Vec<_> = pairs().map(|(member, it)| it.peer(member)).collect();
-    let states: Vec<_> = all.iter().filter_map(|it| it.state).collect();
-    let reports: Vec<_> = all.iter().filter_map(|it| it.report).collect();
-    let leases = usage::check_leases(&states, &reports);
-    let elections = stability::check_elections(&all);
-    let witnesses = witnesses.iter().flatten();
-    let witnesses = witnesses.filter(|(id, _)| members.iter().any(|it| it.id == *id));
-    let mut observers = states.clone();
-    observers.extend(witnesses.map(|it| &it.1));
-    let has_quorum = observers.iter().any(|it| it.sees_quorum());
-    let examine = |(at, (member, evidence)): (usize, (&Member, &Evidence))| {
-        let (own, now) = (evidence.peer(member), unix_now());
-        let is_out_of_reach = has_quorum
+    let survey = Survey::new(members, &evidence, &witnesses, &visits);
+    let examine = |(index, evidence)| survey.examine(index, evidence, client);
+    evidence.iter().enumerate().map(examine).collect()
+}
+
+/// The responses of all members, with which each member is compared.
+struct Survey<'a> {
+    members: &'a [Member],
+    peers: Vec<Peer<'a>>,
+    /// The results of connecting to each member's advertised client URLs.
+    visits: &'a [Vec<Visit>],
+    /// The states of the members that responded.
+    states: Vec<&'a MemberState>,
+    /// The same states, plus those of members that responded at another member's address.
+    observers: Vec<&'a MemberState>,
+    has_quorum: bool,
+    /// The findings about the whole cluster, which are reported for each member that responded.
+    elections: Option<Finding>,
+    leases: Option<Finding>,
+}
+
+impl<'a> Survey<'a> {
+    fn new(
+        members: &'a [Member],
+        evidence: &'a [Evidence],
+        witnesses: &'a [Option<(u64, MemberState)>],
+        visits: &'a [Vec<Visit>],
+    ) -> Self {
+        let pairs = members.iter().zip(evidence);
+        let peers: Vec<_> = pairs.map(|(member, it)| it.peer(member)).collect();
+        let states: Vec<_> = peers.iter().filter_map(|it| it.state).collect();
+        let reports: Vec<_> = peers.iter().filter_map(|it| it.report).collect();
+        let witnesses = witnesses.iter().flatten();
+        let witnesses = witnesses.filter(|(id, _)| members.iter().any(|it| it.id == *id));
+        let mut observers = states.clone();
+        observers.extend(witnesses.map(|(_, state)| state));
+        Self {
+            has_quorum: observers.iter().any(|it| it.sees_quorum()),
+            elections: stability::check_elections(&peers),
+            leases: usage::check_leases(&states, &reports),
+            members,
+            peers,
+            visits,
+            states,
+            observers,
+        }
+    }
+
+    /// Runs all checks for the member at `index`.
+    fn examine(&self, index: usize, evidence: &Evidence, client: &Client) -> Examination {
+        let (member, own, now) = (&self.members[index], self.peers[index], unix_now());
+        let is_out_of_reach = self.has_quorum
             && advertised::may_be_out_of_reach(member, &evidence.observation, client)
-            && links::is_connected(member.id, &observers);
-        let (mut findings, mut gaps) = match is_out_of_reach {
-            true => {
-                let reason = "only its peers reach it; add its own address to --endpoints";
-                (Vec::new(), vec![unchecked("its state", reason)])
-            }
-            false => (
-                evidence.diagnose(member, &states, now),
-                evidence.gaps(member),
-            ),
+            && links::is_connected(member.id, &self.observers);
+        let (mut findings, mut gaps) = if is_out_of_reach {
+            let reason = "only its peers reach it; add its own address to --endpoints";
+            (Vec::new(), vec![unchecked("its state", reason)])
+        } else {
+            let findings = evidence.diagnose(member, &self.states, now);
+            (findings, evidence.gaps(member))
         };
-        // Both ends of a lossy link briefly see a partition, also the one that is not at fault.
-        if links::is_loss_elsewhere(own, &all) {
+        // Both ends of a lossy link briefly report a partition, including the healthy end.
+        if links::is_loss_elsewhere(own, &self.peers) {
             findings.retain(|it| it.problem != diagnosis::PARTIAL_PARTITION);
         }
-        let (broken, unprobed) = links::check(own, &all, now);
+        let (broken, unprobed) = links::check(own, &self.peers, now);
         findings.extend(broken);
         gaps.extend(unprobed);
         if own.state.is_some() || is_out_of_reach {
-            let (wrong, unvisited) = advertised::check(at, members, &visits);
+            let (wrong, unvisited) = advertised::check(index, self.members, self.visits);
             findings.extend(wrong);
             gaps.extend(unvisited);
         }
-        findings.extend(stability::check_crashes(own, &all));
-        findings.extend(elections.clone().filter(|_| own.state.is_some()));
-        findings.extend(links::check_loss(own, &all));
-        findings.extend(peers::check_clock(own, &all));
-        findings.extend(backup::check(own, &all));
-        findings.extend(peers::check_settings(own, &all));
-        findings.extend(leases.clone().filter(|_| own.state.is_some()));
-        if !has_quorum {
+        findings.extend(self.compare_with_peers(own));
+        if !self.has_quorum {
             findings.iter_mut().for_each(Finding::assume_no_quorum);
         }
         let (status, metrics) = (&evidence.observation.status, &evidence.observation.metrics);
@@ -147,12 +179,25 @@ pub(crate) async fn examine(
             findings,
             unchecked: gaps,
         }
-    };
-    pairs().enumerate().map(examine).collect()
+    }
+
+    fn compare_with_peers(&self, own: Peer<'_>) -> Vec<Finding> {
+        let has_responded = own.state.is_some();
+        let mut findings = Vec::new();
+        findings.extend(stability::check_crashes(own, &self.peers));
+        findings.extend(self.elections.clone().filter(|_| has_responded));
+        findings.extend(links::check_loss(own, &self.peers));
+        findings.extend(peers::check_clock(own, &self.peers));
+        findings.extend(backup::check(own, &self.peers));
+        findings.extend(peers::check_settings(own, &self.peers));
+        findings.extend(self.leases.clone().filter(|_| has_responded));
+        findings
+    }
 }
 
 impl Evidence {
     async fn collect(member: &Member, deadline: Option<Instant>) -> Self {
+        // A member that already has a result gets no further requests.
         let client = member
             .client
             .as_ref()
@@ -240,22 +285,14 @@ impl Evidence {
             let reason = "several members respond at this address; pass their own addresses";
             gaps.push(unchecked("each member", reason));
         }
-        let metered = "certificates, disk, memory, clock, peer links and backup";
+        let metric_checks = "certificates, disk, memory, clock, peer links and backup";
         match (&observation.metrics, &self.state) {
             (Err(error), _) => gaps.push(unchecked(
-                metered,
+                metric_checks,
                 format!("cannot read /metrics; pass --metrics-endpoints: {error}"),
             )),
             (Ok(text), _) if !text.contains("\nquorate_") => {
-                gaps.push(unchecked(metered, "etcd does not report them"));
-            }
-            (Ok(text), _) if !text.contains("\nquorate_starting") => gaps.push(unchecked(
-                "CA certificates, clock and peer links",
-                "this release does not report them",
-            )),
-            (Ok(text), _) if !text.contains("\nquorate_data_directory_changed") => {
-                let check = "clock, packet loss and new peer connections";
-                gaps.push(unchecked(check, "this release does not report them"));
+                gaps.push(unchecked(metric_checks, "etcd does not report them"));
             }
             (Ok(text), _) if !text.contains(stability::CRASHES) => {
                 let check = "crashes, elections and --force-new-cluster";

@@ -18,11 +18,11 @@ impl<D: Disk> Replica<D> {
         if self.allocate(work)? {
             return Ok(true);
         }
-        // An unwanted snapshot may hold the space that the writes before it wait for.
+        // Deleting a discarded snapshot may free the space that earlier writes need.
         let mut has_deleted = false;
         for work in work {
             if let Work::Discard(install) = work {
-                // The batch tries again, and reports a failure.
+                // Ignore errors: the batch repeats the deletion, and reports any failure.
                 has_deleted |= install.discard(&mut self.disk).is_ok();
             }
         }
@@ -35,7 +35,7 @@ impl<D: Disk> Replica<D> {
             if let Work::Append(write) = work {
                 wal_bytes += wal::encoded_bytes_max(write);
                 if let Some(install) = &write.install {
-                    // The term can need a write of its own.
+                    // Storing the snapshot's term may need a separate WAL write.
                     wal_bytes += wal::encoded_bytes_max(&Write::default());
                     install_bytes += install.extra_bytes();
                 }
@@ -62,7 +62,7 @@ impl<D: Disk> Replica<D> {
     }
 
     /// Gives every snapshot record its `.snap` file. etcd 3.6 and older ignore a record without
-    /// one, and then need the WAL that the record has allowed to be purged.
+    /// one, and then need WAL segments that may have been purged.
     pub(super) fn write_missing_snap(&mut self, write: &Write) -> Result<(), DiskError> {
         let Some(contents) = self.missing_snap_for(write) else {
             return Ok(());

@@ -1,5 +1,6 @@
-//! Invariant checks that recompute the store's counters and indexes from its rows. They read no
-//! file-backed value, so they neither fail on damage nor reveal it to the node.
+//! Invariant checks that recompute the store's counters and indexes from its rows. They never read
+//! a file-backed value, so they cannot detect or report damage in one. [`State`] documents the
+//! compaction's progress markers (`marked`, `floor` and `finished`).
 
 use bytes::Bytes;
 

@@ -19,10 +19,11 @@ use crate::event_loop::EventLoop;
 use crate::services::pipeline::framing::trailers;
 use crate::services::pipeline::leader_watch::ResponseStream;
 
-/// The hub sees a client's progress once per frame, so a larger frame could look like a stall.
+/// The core's watch hub sees a client's progress once per frame, so a larger frame could look like
+/// a stall.
 const FRAME_BYTES_MAX: usize = 128 << 10;
 
-/// A response, and the charge for its memory if it is large.
+/// A response and, if it is large, its memory reservation.
 pub(super) type ChargedResponse = (Pulled, Option<EventMemory>);
 
 /// The gRPC response body of a Watch call.
@@ -95,7 +96,7 @@ impl WatchBody {
             && let Some(responses) = &mut self.responses
             && let Poll::Ready(next) = responses.poll_next_unpin(context)
         {
-            match next.map(|next| self.accept(next?, &mut out)) {
+            match next.map(|next| self.encode_or_offload(next?, &mut out)) {
                 Some(Ok(None)) => {}
                 Some(Ok(Some(charge))) => return charge.attach(out.into()),
                 end => self.end(end.and_then(Result::err).as_ref()),
@@ -104,8 +105,9 @@ impl WatchBody {
         out.into()
     }
 
-    /// Appends a response to `out` and returns its charge, or leaves it to another thread.
-    fn accept(
+    /// Appends a response to `out`, or leaves its encoding to another thread. Returns its memory
+    /// reservation, which is `None` for a small response and for one that is encoded elsewhere.
+    fn encode_or_offload(
         &mut self,
         (pulled, memory): ChargedResponse,
         out: &mut Vec<u8>,

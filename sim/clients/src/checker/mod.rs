@@ -292,9 +292,9 @@ impl LogChecker {
         };
         for (_, response) in &watch_history.responses {
             match checker.check_filtered(&mut self.facts, &self.ledger, response, no_put)? {
-                WatchOutcome::Going => {}
+                WatchOutcome::Active => {}
                 WatchOutcome::Compacted(revision) => checker.next = revision,
-                WatchOutcome::Cancelled => {
+                WatchOutcome::Canceled => {
                     let detail = format!(
                         "a watch was canceled unexpectedly: {:?} received {response:?}",
                         watch_history.request

@@ -43,12 +43,12 @@ pub struct WatchChecker {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WatchOutcome {
     /// The watch remains active.
-    Going,
+    Active,
     /// The watch was canceled because of a compaction. The client can resume at this compact
     /// revision.
     Compacted(i64),
     /// The watch was rejected, or canceled for a reason other than compaction.
-    Cancelled,
+    Canceled,
 }
 
 impl fmt::Display for WatchChecker {
@@ -71,7 +71,7 @@ impl WatchChecker {
     /// Returns the first undelivered change that the watch is owed. `no_put` filters out puts.
     pub fn first_missing<'a>(&'a self, ledger: &'a Ledger, no_put: bool) -> Option<&'a Change> {
         self.outstanding(ledger)
-            .find(|it| !no_put || is_lasting_deletion(ledger, it))
+            .find(|it| !no_put || is_uncompacted_deletion(ledger, it))
     }
 
     /// Returns the first change within `revisions` that this watch must still receive.
@@ -115,14 +115,14 @@ impl WatchChecker {
             if self.next == 0 {
                 self.next = revision + 1;
             }
-            return Ok(WatchOutcome::Going);
+            return Ok(WatchOutcome::Active);
         }
         if response.events.is_empty() {
             self.on_progress(facts, ledger, revision, no_put)?;
         } else {
             self.on_events(facts, ledger, &response.events, revision, no_put)?;
         }
-        Ok(WatchOutcome::Going)
+        Ok(WatchOutcome::Active)
     }
 
     /// Checks that a client can resume after `header`, the revision of the last response with
@@ -174,7 +174,7 @@ impl WatchChecker {
         compacted: i64,
     ) -> Checked<WatchOutcome> {
         if compacted == 0 {
-            return Ok(WatchOutcome::Cancelled);
+            return Ok(WatchOutcome::Canceled);
         }
         let committed_compact_revision = ledger.model().compacted();
         let fits = self.next < compacted && compacted <= committed_compact_revision;
@@ -228,7 +228,7 @@ impl WatchChecker {
             })?;
             last = change.map_or(0, |change| change.kv.mod_revision);
         }
-        let next = expected.find(|it| !no_put || is_lasting_deletion(ledger, it));
+        let next = expected.find(|it| !no_put || is_uncompacted_deletion(ledger, it));
         let next = next.map(|change| change.kv.mod_revision);
         drop(expected);
         let symptom = match next == Some(last) {
@@ -354,7 +354,7 @@ fn is_compacted_away(ledger: &Ledger, change: &Change) -> bool {
     revision <= ledger.model().compacted() && later.any(|other| other.kv.key == change.kv.key)
 }
 
-fn is_lasting_deletion(ledger: &Ledger, change: &Change) -> bool {
+fn is_uncompacted_deletion(ledger: &Ledger, change: &Change) -> bool {
     change.deleted && !is_compacted_away(ledger, change)
 }
 

@@ -159,12 +159,12 @@ impl World {
             timing.map_err(|it| it.with_context(&watcher_on(number, member)))?;
             self.cx.recorder.watcher_state(number, watcher);
             match status {
-                WatchOutcome::Going => {}
+                WatchOutcome::Active => {}
                 WatchOutcome::Compacted(_) => {
                     self.cx.count("watch canceled: revision compacted");
                     self.reconnect(member, stream, number);
                 }
-                WatchOutcome::Cancelled => {
+                WatchOutcome::Canceled => {
                     let detail = format!(
                         "{} unexpectedly canceled a watch of watcher {number}, with the reason {}",
                         show::member(member),

@@ -57,14 +57,14 @@ impl<S, E> Machine<S, E> {
         let stored = stored.map_err(|_| ReceiveError::NotStored)?;
         let lease = self.process().lease;
         let loaded = replica::load_received_snapshot(&mut self.disk, stored, lease);
-        let mut image = loaded.map_err(ReceiveError::Invalid)?;
+        let mut snapshot = loaded.map_err(ReceiveError::Invalid)?;
         // The server only logs the result. The node repeats the call and handles an error.
-        let _ = image.reconcile(&message);
-        let index = image.index();
+        let _ = snapshot.reconcile(&message);
+        let index = snapshot.index();
         let received = Input::SnapshotReceived {
             from,
             message,
-            snapshot: image,
+            snapshot,
         };
         Ok((index, received))
     }

@@ -40,7 +40,7 @@ pub(crate) struct Setup {
     /// The seed that lowers the batch sizes of the core, or 0.
     sizes_seed: u64,
     pub(crate) options: Options,
-    /// Whether the run had no faults before a stable period changed its options.
+    /// Whether the run's original options had no faults.
     pub(crate) is_fault_free: bool,
     pub(crate) policies: Policies,
     /// Whether the members run with `--auto-rejoin`.
@@ -99,6 +99,7 @@ impl Setup {
         }
     }
 
+    /// A machine with `has_other_flags` uses the opposite of this setting, and of the next one.
     pub(crate) fn is_adaptive(&self, machine: &Machine) -> bool {
         let is_off =
             |it| matches!(it, Action::NotAdaptive { members } if machine.number <= members);
@@ -168,7 +169,7 @@ impl Setup {
         lease::Config::new(options.tick, options.election_ticks, self.lease_checkpoints)
     }
 
-    /// Returns the configuration of any node. A member of the simulated cluster also needs
+    /// Returns the base configuration of a node. A member of the simulated cluster also needs
     /// [`Self::with_member_features`].
     pub(crate) fn node_config(
         &self,

@@ -69,8 +69,8 @@ impl Session {
         Self::start_with(case, Bounds::default())
     }
 
-    /// Like [`Self::start`], for a seed of `scenario`, whose bounds also apply. If the seed misses
-    /// one, the session starts at the end of the longest write outage.
+    /// Like [`Self::start`], for a seed of `scenario`, whose bounds also apply. If the seed
+    /// violates a bound, the session starts at the end of the longest write outage.
     pub fn start_scenario(scenario: &Scenario, seed: u64) -> Self {
         Self::start_with(scenario.sample(seed), scenario.bounds.clone())
     }

@@ -68,8 +68,10 @@ fn requirements(bug: Bug, property: &str, step_kind: StepKind) -> &'static [Requ
         | Bug::LockUnconfirmed
         | Bug::PermissionsUnmerged => &[ABSENCE],
         Bug::VoteByLengthFirst => &[ABSENCE, ABSENCE],
-        Bug::LogBeforeImage => &[ABSENCE, UNSYNCED_LOSS],
-        Bug::SuffixDeletedFirst | Bug::ChecksumIgnored | Bug::ImageOverwritten => &[UNSYNCED_LOSS],
+        Bug::LogBeforeSnapshot => &[ABSENCE, UNSYNCED_LOSS],
+        Bug::SuffixDeletedFirst | Bug::ChecksumIgnored | Bug::CheckpointOverwritten => {
+            &[UNSYNCED_LOSS]
+        }
         Bug::VoteForgotten
         | Bug::SegmentNameUnsynced
         | Bug::IndexBeforeRows
@@ -120,7 +122,7 @@ mod tests {
     #[test]
     fn each_requirement_matches_exactly_one_fault() {
         let matches = |kinds: &[&str], bug| match_requirements(kinds, bug, "", StepKind::Turn);
-        let bug = Bug::LogBeforeImage;
+        let bug = Bug::LogBeforeSnapshot;
         assert!(matches(&["partition", "fuse"], bug));
         assert!(matches(&["crash", "power-loss"], bug));
         assert!(!matches(&["partition"], bug));

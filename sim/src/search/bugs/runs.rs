@@ -28,7 +28,7 @@ impl Runs {
             let last_variant = scenario::find(name)?.pop().expect("a file has a scenario");
             Ok(Self::Scenario(Box::new(last_variant)))
         };
-        // Do not add a wildcard arm: whoever registers a bug must choose its runs.
+        // Do not add a wildcard arm: each new bug needs a choice of runs.
         match bug {
             Bug::ReadByLease
             | Bug::EarlierTermsCommitted
@@ -64,11 +64,11 @@ impl Runs {
             Bug::NewVoterNotCounted => scenario("even-members"),
             Bug::SnapshotWithLiveMembers => scenario("learner-by-snapshot"),
             Bug::FailedSyncRepeated => scenario("failed-sync"),
-            Bug::ImageOverwritten => scenario("crash-during-checkpoint"),
+            Bug::CheckpointOverwritten => scenario("crash-during-checkpoint"),
             Bug::SnapshotsShareFile | Bug::CheckpointDuringInstall => {
                 scenario("snapshot-to-a-slow-disk")
             }
-            Bug::LogBeforeImage => scenario("power-loss-after-install"),
+            Bug::LogBeforeSnapshot => scenario("power-loss-after-install"),
             Bug::RevisionFromRows => scenario("crash-during-compaction"),
             Bug::LeasedKeysUnordered => scenario("clocks-and-leases"),
             Bug::ProgressBeforeEvents => scenario("watch-progress"),

@@ -28,7 +28,7 @@ pub struct BugTarget {
 pub struct Search {
     /// The number of independent searches per bug. Each search tries a different range of seeds
     /// until a run fails.
-    pub trails: u64,
+    pub searches: u64,
     /// The maximum number of seeds in one search.
     pub seeds_max: u64,
     /// The number of searches that run in parallel.
@@ -39,9 +39,9 @@ pub struct Search {
 #[derive(Debug)]
 pub struct SearchResult {
     /// The index of the bug in the slice passed to [`Search::run`].
-    pub hunt: usize,
+    pub target_index: usize,
     /// The first failing run, or `None` if no run failed.
-    pub catch: Option<Detection>,
+    pub detection: Option<Detection>,
     /// The wall-clock duration of the search.
     pub took: Duration,
 }
@@ -59,7 +59,7 @@ pub struct Detection {
     pub events: u64,
     /// Whether the same seed passes when the bug is not injected. If the seed still fails, the bug
     /// did not cause the failure.
-    pub holds_without: bool,
+    pub passes_without_bug: bool,
 }
 
 impl BugTarget {
@@ -93,7 +93,7 @@ impl BugTarget {
             seeds: failed.seed - from + 1,
             property: failed.failure?.checker,
             events: failed.events,
-            holds_without: self.run(failed.seed).failure.is_none(),
+            passes_without_bug: self.run(failed.seed).failure.is_none(),
         })
     }
 }
@@ -107,12 +107,12 @@ impl Search {
             let start = Instant::now();
             let from = (attempt as u64 + 1) * SEARCH_SEED_STRIDE;
             SearchResult {
-                hunt: target,
-                catch: targets[target].find_failure(from, self.seeds_max),
+                target_index: target,
+                detection: targets[target].find_failure(from, self.seeds_max),
                 took: start.elapsed(),
             }
         };
-        let all = targets.len() * self.trails as usize;
+        let all = targets.len() * self.searches as usize;
         parallel_for_each(self.jobs, all, run_search, |_, attempt| on_result(attempt));
     }
 }
@@ -125,13 +125,17 @@ mod tests {
     fn injected_bug_is_found_and_its_seed_passes_without_it() {
         let targets = [BugTarget::new(Bug::AnswerBeforeSync).unwrap()];
         let search = Search {
-            trails: 2,
+            searches: 2,
             seeds_max: 50,
             jobs: 2,
         };
         let mut detections = Vec::new();
-        search.run(&targets, |result| detections.extend(result.catch));
+        search.run(&targets, |result| detections.extend(result.detection));
         assert_eq!(detections.len(), 2, "{detections:?}");
-        assert!(detections.iter().all(|detection| detection.holds_without));
+        assert!(
+            detections
+                .iter()
+                .all(|detection| detection.passes_without_bug)
+        );
     }
 }

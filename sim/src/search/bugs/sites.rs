@@ -56,8 +56,10 @@ pub fn site(bug: Bug) -> Option<&'static str> {
             "core/src/files/wal/write.rs"
         }
         Bug::ChecksumIgnored => "core/src/files/wal/record.rs",
-        Bug::ImageOverwritten => "core/src/files/checkpoint/job/mod.rs",
-        Bug::SnapshotsShareFile | Bug::LogBeforeImage => "core/src/files/checkpoint/install/mod.rs",
+        Bug::CheckpointOverwritten => "core/src/files/checkpoint/job/mod.rs",
+        Bug::SnapshotsShareFile | Bug::LogBeforeSnapshot => {
+            "core/src/files/checkpoint/install/mod.rs"
+        }
         Bug::IndexBeforeRows | Bug::RowsBeforeIndex => "core/src/files/checkpoint/schema/encode.rs",
         Bug::RevisionFromRows | Bug::LoneDeletionUnindexed => "core/src/store/mvcc/restore.rs",
         Bug::DeletionAtBoundaryCompacted => "core/src/store/mvcc/compact.rs",

@@ -83,7 +83,7 @@ impl Install {
             write_synced(disk, &format!("{DIRECTORY}/{}", self.snap_name), &self.snap)?;
             return disk.sync_directory(DIRECTORY);
         }
-        failpoint!(LogBeforeImage => return disk.rename(&self.path, DATABASE));
+        failpoint!(LogBeforeSnapshot => return disk.rename(&self.path, DATABASE));
         remove_on_error(disk, &self.path, |disk| {
             replace_database(disk, &self.path, &self.snap_name, &self.snap)
         })

@@ -192,7 +192,7 @@ pub(crate) fn write_checkpoint<D: Disk, E: From<DiskError>>(
     disk.sync_directory(PARENT)?;
     temporary::remove_matching(disk, temporary::is_unfinished_checkpoint)?;
     let next = DATABASE_TEMPORARY;
-    failpoint!(ImageOverwritten => let next = DATABASE);
+    failpoint!(CheckpointOverwritten => let next = DATABASE);
     remove_on_error(disk, DATABASE_TEMPORARY, |disk| {
         let file = disk.create(next, 0)?;
         let (mut file, Written { bytes, hash, .. }) =

@@ -329,8 +329,8 @@ impl Joiner {
                 .first()
                 .map(|it| format!("`etcdctl member remove {:x}` and ", it.id));
             return Verdict::Refused(format!(
-                "only a Quorate leader can replace a member, and the leader may run etcd or an \
-                 older Quorate. Move the leadership with `etcdctl move-leader`, or run {}`etcdctl \
+                "only a Quorate leader can replace a member, and the leader may run etcd. \
+                 Move the leadership with `etcdctl move-leader`, or run {}`etcdctl \
                  member add {} --peer-urls {}`",
                 remove.unwrap_or_default(),
                 self.settings.name,

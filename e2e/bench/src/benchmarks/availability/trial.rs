@@ -44,7 +44,7 @@ pub(super) async fn run(
     schedule.inject().await?;
     let samples = tokio::select! {
         samples = send_requests(&sender, duration) => samples?,
-        Err(error) = flap(&mut schedule, options.flap) => return Err(error),
+        Err(error) = sustain_or_flap(&mut schedule, options.flap) => return Err(error),
     };
     schedule.heal()?;
     for load in loads.await.context("write load")? {
@@ -62,7 +62,7 @@ pub(super) async fn send_requests(
     for number in 0..duration.div_duration_f64(REQUEST_INTERVAL).round() as u32 {
         let due = REQUEST_INTERVAL * number;
         sleep_until(start + due).await;
-        // Alternate in pairs, so that each of two remaining members receives both kinds.
+        // Two puts, then two reads: round-robin over two surviving members gives each both kinds.
         let (sender, is_put) = (Arc::clone(sender), number % 4 < 2);
         tasks.push(tokio::spawn(async move {
             let term = sender.send(is_put).await.map(|header| header.raft_term);
@@ -78,7 +78,10 @@ pub(super) async fn send_requests(
     try_join_all(tasks).await.context("client")
 }
 
-async fn flap(schedule: &mut Schedule<'_>, interval_ms: Option<u64>) -> Result<(), String> {
+async fn sustain_or_flap(
+    schedule: &mut Schedule<'_>,
+    interval_ms: Option<u64>,
+) -> Result<(), String> {
     let Some(interval) = interval_ms.map(Duration::from_millis) else {
         return schedule.sustain(Duration::MAX).await;
     };

@@ -272,18 +272,18 @@ impl Watcher {
         let is_main =
             response.watch_id == -1 || (1..=self.watches.len() as i64).contains(&response.watch_id);
         if !is_main && self.side_watch.on_response(facts, ledger, response)? {
-            return Ok(WatchOutcome::Going);
+            return Ok(WatchOutcome::Active);
         }
         if self.accepts_fragments {
             watch::check_length(facts, response, bytes_max).shows(Symptom::OversizedFragment)?;
         }
         if response.fragment {
             self.fragments.extend(response.events.iter().cloned());
-            return Ok(WatchOutcome::Going);
+            return Ok(WatchOutcome::Active);
         }
         let is_rejection = response.created && response.canceled && response.watch_id == -1;
         if self.sends_invalid_requests && is_rejection {
-            return Ok(WatchOutcome::Going);
+            return Ok(WatchOutcome::Active);
         }
         let has_content = !response.events.is_empty() || response.created;
         self.awaits_progress &= has_content || response.watch_id == -1;
@@ -302,7 +302,7 @@ impl Watcher {
                 response.watch_id
             )
         })?;
-        let mut status = WatchOutcome::Going;
+        let mut status = WatchOutcome::Active;
         for (_, watch) in &mut named {
             status = watch.check_response(facts, ledger, response)?;
             if let (Some(header), [_, ..]) = (&response.header, &response.events[..]) {
@@ -393,8 +393,8 @@ mod tests {
             };
             watcher.on_response(&mut Facts::new(), &ledger, &response, 2 << 20)
         };
-        assert_eq!(receive(1), Ok(WatchOutcome::Going));
-        assert_eq!(receive(3), Ok(WatchOutcome::Going));
+        assert_eq!(receive(1), Ok(WatchOutcome::Active));
+        assert_eq!(receive(3), Ok(WatchOutcome::Active));
         assert_eq!(receive(4).unwrap_err().property(), "watch.delivery");
         assert_eq!(receive(0).unwrap_err().property(), "watch.delivery");
     }
