@@ -8,9 +8,8 @@ use std::ffi::OsString;
 use clap::{CommandFactory, FromArgMatches, Parser};
 use quorate_etcd_cli::cobra::{self, Parsed, error_messages};
 
-use crate::NAME;
 use crate::commands::Command;
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, NAME};
 use crate::globals::{Context, GlobalFlags};
 
 /// A simple command line client for Quorate and etcd.

@@ -11,6 +11,9 @@ use tonic::Code;
 
 use crate::json::Json;
 
+/// The binary's name in usage texts and error messages.
+pub(crate) const NAME: &str = "quoratectl";
+
 /// etcdctl's exit codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {

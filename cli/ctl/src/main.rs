@@ -26,9 +26,6 @@ mod words;
 
 use std::process::ExitCode;
 
-/// The binary name shown in usage text and error messages.
-const NAME: &str = "quoratectl";
-
 fn main() -> ExitCode {
     match cli::run(std::env::args_os().skip(1).collect()) {
         Ok(()) => ExitCode::SUCCESS,

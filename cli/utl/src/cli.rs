@@ -6,9 +6,11 @@ use quorate_proto::ETCD_VERSION;
 
 use crate::failure::Failure;
 use crate::{
-    NAME, backup, defrag, hashkv, history, migrate, output, recover, restore, salvage, sizing,
+    backup, defrag, hashkv, history, migrate, output, recover, restore, salvage, sizing,
     skip_entry, status,
 };
+
+const NAME: &str = "quorateutl";
 
 struct Subcommand {
     /// The command's name, after that of its group if it has one.

@@ -45,9 +45,6 @@ use crate::failure::{Exit, Failure};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 quorate_server::define_allocator_hooks!();
 
-/// The binary's name, as shown in usage and error messages.
-const NAME: &str = "quorateutl";
-
 fn report(failure: &Failure) -> ExitCode {
     eprintln!("Error: {}", failure.message);
     ExitCode::from(failure.exit as u8)

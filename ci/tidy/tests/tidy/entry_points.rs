@@ -101,7 +101,7 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
     ),
     (
         "The server only calls another type's method with this name.",
-        &["Wal::append"],
+        &["RwLock::new", "Wal::append"],
     ),
     (
         "These decide when a member waits for an operator. Only the server's lifecycle has that state.",

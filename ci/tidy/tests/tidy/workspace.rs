@@ -304,7 +304,7 @@ fn the_console_and_the_html_report_have_the_same_stylesheet() {
 /// Tests and checkers may repeat the texts, as independent oracles.
 #[test]
 fn the_product_takes_etcds_error_texts_from_proto() {
-    let table = std::fs::read_to_string(root().join("core/proto/src/internal/errors.rs")).unwrap();
+    let table = std::fs::read_to_string(root().join("core/proto/src/errors.rs")).unwrap();
     let texts: Vec<_> = table.split('"').skip(1).step_by(2).collect();
     assert!(texts.contains(&"etcdserver: "));
     let product = ["cli", "core", "net", "server"];

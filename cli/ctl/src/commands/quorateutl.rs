@@ -6,7 +6,7 @@ use std::process::Command;
 
 use quorate_etcd_cli::go::os_error;
 
-use crate::NAME;
+use crate::failure::NAME;
 
 const QUORATEUTL: &str = "quorateutl";
 

@@ -17,8 +17,7 @@ use quorate_proto::mvccpb::Event;
 use quorate_proto::{errors, etcdserverpb as pb};
 use tokio::sync::mpsc;
 
-use crate::NAME;
-use crate::failure::{Exit, Failure, describe_error, print_stderr};
+use crate::failure::{Exit, Failure, NAME, describe_error, print_stderr};
 use crate::globals::{CallTimeout, Context, parse_int_flag};
 use crate::output::{Output, Printer};
 use crate::range::prefix_range;

@@ -26,8 +26,7 @@ use quorate_net::client::ClientError;
 use quorate_proto::etcdserverpb as pb;
 
 use super::{HiddenArgs, endpoint};
-use crate::NAME;
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, NAME};
 use crate::globals::{CallTimeout, Context, Session};
 use crate::output::write;
 use crate::range::{prefix_range, prefix_request};

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::InspectedMember;
 use super::flags;
-use crate::NAME;
+use crate::failure::NAME;
 
 /// The etcd version that Quorate is compatible with. Rolling back to it needs no downgrade.
 const COMPATIBLE_VERSION: (u64, u64) = (3, 7);
