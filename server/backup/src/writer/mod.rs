@@ -160,7 +160,7 @@ pub enum Notice {
     /// path and the next Raft index to upload.
     Resumed(String, u64),
     /// A full snapshot was uploaded. Holds its time and its size in bytes.
-    ImageStored(Moment, u64),
+    SnapshotStored(Moment, u64),
     /// This many objects were deleted because their retention period had passed.
     Removed(usize),
     /// The paths of backups that might contain another cluster's data. These backups will not be

@@ -160,7 +160,7 @@ impl SnapshotScheduler {
             (Step::Upload(snapshot), Ok(Outcome::Uploaded(bytes))) => {
                 context
                     .notices
-                    .push(Notice::ImageStored(snapshot.time, bytes));
+                    .push(Notice::SnapshotStored(snapshot.time, bytes));
                 self.retry_interval = Duration::ZERO;
                 self.on_restorable(&Object { bytes, ..snapshot }, 0);
             }

@@ -69,7 +69,7 @@ impl Reporter {
                 entry, "started continuous backup on a new timeline"
             ),
             Notice::Resumed(timeline, entry) => info!(timeline, entry, "resumed continuous backup"),
-            Notice::ImageStored(time, bytes) => {
+            Notice::SnapshotStored(time, bytes) => {
                 metrics.snapshot_taken.set(time.0 / 1000);
                 info!(bytes, %time, "uploaded a full snapshot to the backup target");
             }
