@@ -1,5 +1,5 @@
-//! Tests failure handling against a scripted member, in virtual time. `e2e/client` runs
-//! the API against real servers.
+//! Tests failure handling against a scripted member, in virtual time. The tests against real
+//! servers are in `server/tests/members/rust_client`.
 
 #[path = "faults/outcomes.rs"]
 mod outcomes;
