@@ -46,11 +46,7 @@ pub(crate) fn run(words: Vec<OsString>) -> Result<(), Failure> {
     result
 }
 
-fn parse(mut words: Vec<OsString>) -> Parsed {
-    // In etcdctl, which has no `history`, `h` abbreviates `help`.
-    if words.first().is_some_and(|word| word == "h") {
-        words[0] = "help".into();
-    }
+fn parse(words: Vec<OsString>) -> Parsed {
     cobra::parse(Arguments::command(), words)
 }
 
@@ -66,6 +62,13 @@ mod tests {
         match parse_line(line) {
             Parsed::UnknownCommand(message) | Parsed::Misused { message, .. } => message,
             other => panic!("{line}: {other:?}"),
+        }
+    }
+
+    #[test]
+    fn h_abbreviates_help_after_a_flag_too() {
+        for line in ["h", "--endpoints=a:1 h", "--endpoints a:1 h"] {
+            assert!(matches!(parse_line(line), Parsed::Help(_)), "{line}");
         }
     }
 

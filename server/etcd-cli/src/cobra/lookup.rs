@@ -30,6 +30,8 @@ pub(super) fn take_command_path(
         };
         let word = &*texts[index];
         match matching_subcommands(command, word)[..] {
+            // In etcdctl, which has no `history`, `h` abbreviates `help`.
+            [only] if word == "h" && only.get_name() == "history" => wants_help = true,
             [subcommand] => {
                 path.push(subcommand.get_name().to_owned());
                 command = subcommand;

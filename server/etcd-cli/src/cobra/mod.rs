@@ -41,7 +41,8 @@ pub enum Parsed {
 }
 
 /// Parses a command line. `words` must not include the binary's name.
-pub fn parse(definition: Command, mut words: Vec<OsString>) -> Parsed {
+pub fn parse(definition: Command, words: Vec<OsString>) -> Parsed {
+    let mut words = without_help_values(words);
     let binary = definition.get_name().to_owned();
     let mut root = allow_stray_words(adapt_flags(definition));
     let path = match lookup::take_command_path(&root, &mut words) {
@@ -76,6 +77,22 @@ pub fn parse(definition: Command, mut words: Vec<OsString>) -> Parsed {
             },
         },
     }
+}
+
+/// In cobra, `--help` is a boolean like any other, but clap's takes no value.
+fn without_help_values(words: Vec<OsString>) -> Vec<OsString> {
+    let flags_end = words.iter().position(|it| it == "--");
+    let rewrite = |(index, word): (usize, OsString)| {
+        let is_flag = flags_end.is_none_or(|end| index < end);
+        match word.to_str().and_then(|it| it.split_once('=')) {
+            Some(("--help" | "-h", value)) if is_flag => match parse_bool(value) {
+                Ok(wants_help) => wants_help.then(|| "--help".into()),
+                Err(_) => Some(word),
+            },
+            _ => Some(word),
+        }
+    };
+    words.into_iter().enumerate().filter_map(rewrite).collect()
 }
 
 /// Makes a command and its subcommands parse flags as pflag does: a boolean accepts `--flag=false`,

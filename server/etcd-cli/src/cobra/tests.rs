@@ -48,6 +48,13 @@ fn help(line: &str) -> String {
 }
 
 #[test]
+fn help_is_a_boolean_flag() {
+    assert_eq!(help("hash --help=true"), help("hash --help"));
+    assert_eq!(arguments("hash --help=false").0, "hash");
+    assert_eq!(arguments("-h=false hash").0, "hash");
+}
+
+#[test]
 fn flags_parse_in_any_position_and_list_flags_accumulate() {
     let (_, default) = arguments("thing start");
     assert_eq!(default.list("endpoints"), ["a:1"]);
