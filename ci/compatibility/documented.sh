@@ -10,7 +10,7 @@ source ci/lib/tools.sh
 
 frozen=$PWD/ci/compatibility/documented
 # Change the frozen copy only to add a release, or for a deliberate break whose upgrade step is in the changelog.
-frozen_digest=d3ef5725bc45f358
+frozen_digest=097807c30e5a5988
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -54,6 +54,7 @@ checkout() {
         cargo tree --quiet --depth 0 --package "${selection%/*}" --features "${selection#*/}" >/dev/null
     done
     cargo tree --quiet --depth 0 --package=quorate-{server,ctl,utl,sim-chaos} >/dev/null
+    cargo tree --quiet --depth 0 --locked --manifest-path tools/install/Cargo.toml --package quorate >/dev/null
     for alias in sim sim-bugs sim-server sim-threads model; do
         grep --quiet "^$alias = " .cargo/config.toml || fail "\`cargo $alias\` is documented, but no longer exists"
     done
@@ -79,8 +80,9 @@ flags() {
     while IFS=: read -r command flags; do
         # shellcheck disable=SC2086 # A command has several words.
         help=$("$bin"/$command --help </dev/null) || fail "\`$command\` is documented, but its help fails"
-        # For an unknown subcommand, a binary can print the help of its parent.
-        [[ $help == *"${command#* }"* ]] || fail "\`$command\` is documented, but no longer exists"
+        # For an unknown subcommand, a binary can print the help of its parent. quoratectl delegates to quorateutl.
+        grep --quiet --extended-regexp "^Usage: [a-z-]+${command#"${command%% *}"}( |$)" <<<"$help" ||
+            fail "\`$command\` is documented, but no longer exists"
         for flag in $flags; do
             grep --quiet --extended-regexp -- "^ {1,6}(-., )?$flag([^a-z0-9-]|$)" <<<"$help" ||
                 fail "\`$command $flag\` is documented, but no longer exists"
