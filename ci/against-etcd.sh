@@ -59,7 +59,8 @@ benchmarks() {
     "$bin/quorate-bench" compare --ours "$bin/quorate" --etcd "$ETCD" --go-client "$go_client" --members 3 \
         --mutual-tls --seconds 1 --rounds 1
     "$bin/quorate-bench" availability --ours "$bin/quorate" --etcd "$ETCD" --overload --rounds 3 --check
-    "$bin/quorate-bench" kubernetes --ours "$bin/quorate" --etcd "$ETCD" --short --check
+    "$bin/quorate-bench" kubernetes --ours "$bin/quorate" --etcd "$ETCD" --go-client "$go_client" \
+        --nodes 2000 --seconds 20 --compaction-seconds 5 --check
     output=$("$bin/quorate-bench" scaling --ours "$bin/quorate" --etcd "$ETCD" --scale 0.01 2>&1) ||
         { echo "$output" && return 1; }
     echo "$output"

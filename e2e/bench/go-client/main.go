@@ -5,6 +5,7 @@
 // SIGUSR2 the cluster's recovery. It then prints one JSON outcome per client and item, and exits.
 //
 // With -load, it measures throughput and latency instead, for `quorate-bench compare --go-client`.
+// With -nodes, it emulates the API servers of a Kubernetes cluster, for `quorate-bench kubernetes`.
 package main
 
 import (
@@ -88,6 +89,10 @@ func main() {
 	endpoints := strings.Split(*endpointList, ",")
 	if *load != "" {
 		runLoad(endpoints)
+		return
+	}
+	if *nodeCount > 0 {
+		runControlPlane(endpoints)
 		return
 	}
 	faultStarted, faultEnded := notified(syscall.SIGUSR1), notified(syscall.SIGUSR2)

@@ -11,6 +11,7 @@ mod error;
 mod faults;
 mod flags;
 mod http2;
+mod mutual_tls;
 mod scheduling;
 mod server;
 mod stats;
@@ -51,7 +52,8 @@ enum Command {
     Upkeep(compare::upkeep::Options),
     /// Compare memory, disk space and read latency as a store of Kubernetes objects grows.
     Memory(memory::Options),
-    /// Compare Quorate with etcd under nine Kubernetes workloads.
+    /// Find the largest Kubernetes cluster that each server holds through a list, a snapshot, a
+    /// restart and the replacement of a member.
     Kubernetes(kubernetes::Options),
     /// Measure how much one high-volume client raises the latency of other clients.
     Greedy(compare::greedy::Options),
@@ -155,6 +157,8 @@ mod tests {
             "differential --round",
             "availability --jobs",
             "availability --rounds",
+            "kubernetes --nodes",
+            "kubernetes --seconds",
         ] {
             let error = |count| parse(&format!("{line} {count}")).err();
             assert_eq!(error(0), Some(ErrorKind::ValueValidation), "{line}");

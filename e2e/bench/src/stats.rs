@@ -37,6 +37,42 @@ impl Sum for Latencies {
     }
 }
 
+/// The median, minimum and maximum of one measurement across all rounds.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Spread {
+    median: f64,
+    least: f64,
+    most: f64,
+}
+
+impl Spread {
+    pub(crate) fn of(mut rounds: Vec<f64>) -> Self {
+        rounds.sort_by(f64::total_cmp);
+        Self {
+            median: rounds[rounds.len() / 2],
+            least: rounds[0],
+            most: rounds[rounds.len() - 1],
+        }
+    }
+
+    pub(crate) fn text(self) -> String {
+        let [median, least, most] = [self.median, self.least, self.most].map(format_number);
+        match least == most {
+            true => median,
+            false => format!("{median} ({least} to {most})"),
+        }
+    }
+}
+
+/// Formats a value with about three significant digits.
+pub(crate) fn format_number(value: f64) -> String {
+    match value.abs() {
+        100.0.. => format!("{value:.0}"),
+        10.0.. => format!("{value:.1}"),
+        _ => format!("{value:.2}"),
+    }
+}
+
 /// Returns the median, or 0 if there are no values.
 pub(crate) fn median(values: impl IntoIterator<Item = f64>) -> f64 {
     let mut values: Vec<_> = values.into_iter().collect();

@@ -1,4 +1,4 @@
-//! Reads the CPU time and memory use of a process from `/proc`.
+//! Reads the CPU time, memory use and disk writes of a process from `/proc`.
 
 use std::fs;
 use std::sync::Arc;
@@ -17,6 +17,13 @@ pub(crate) fn cpu_seconds(pid: u32) -> f64 {
     let after_name = stat.rsplit(')').next().unwrap_or_default();
     let user_and_system = after_name.split_whitespace().skip(11).take(2);
     user_and_system.flat_map(str::parse::<f64>).sum::<f64>() / TICKS_PER_SECOND
+}
+
+/// Returns the bytes that a process has caused to be written to disk.
+pub(crate) fn written_bytes(pid: u32) -> u64 {
+    let io = fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
+    let field = io.lines().find_map(|it| it.strip_prefix("write_bytes: "));
+    field.and_then(|it| it.parse().ok()).unwrap_or(0)
 }
 
 /// Returns the CPU time of the calling thread, in seconds.

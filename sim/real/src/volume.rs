@@ -61,7 +61,7 @@ fn used_bytes(directory: &Path) -> Result<u64, String> {
 
 /// Returns a command prefix that delays every fsync of a server. It works for any binary, and needs
 /// `strace` but no privileges.
-pub fn fsync_delay_wrapper(delay: Duration) -> Vec<String> {
+pub(crate) fn fsync_delay_wrapper(delay: Duration) -> Vec<String> {
     // `-D` runs strace as a detached process, so the process that we spawn is the server itself.
     //
     // `--seccomp-bpf` lets untraced system calls run at full speed. However, the option takes effect

@@ -17,10 +17,9 @@ use clap::Args;
 
 use quorate_etcd_cli::table::Table;
 
-use crate::benchmarks::kubernetes::Spread;
 use crate::benchmarks::stalls::Stalls;
 use crate::error::Context as _;
-use crate::stats::quantile_ms;
+use crate::stats::{Spread, quantile_ms};
 use crate::usage::thread_cpu_seconds;
 
 /// The size of a Kubernetes node heartbeat.

@@ -1,6 +1,5 @@
 //! Runs blocking clients on scoped threads.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, ScopedJoinHandle};
 
 /// Calls `work` for each item, using one thread per item. Returns the results in order, or the
@@ -27,24 +26,6 @@ pub(super) fn concurrently<A: Send, B>(
         let foreground = foreground();
         (join(background), foreground)
     })
-}
-
-/// Runs `task` and `load` concurrently, and returns both results.
-///
-/// `load` receives a function that returns `true` while `task` is running. `load` must poll that
-/// function, and return once it yields `false`.
-pub(super) fn under_load<A: Send, B>(
-    task: impl FnOnce() -> Result<A, String> + Send,
-    load: impl FnOnce(&dyn Fn() -> bool) -> Result<B, String>,
-) -> Result<(A, B), String> {
-    let is_running = AtomicBool::new(true);
-    let task = || {
-        let result = task();
-        is_running.store(false, Ordering::Relaxed);
-        result
-    };
-    let (task, load) = concurrently(task, || load(&|| is_running.load(Ordering::Relaxed)));
-    Ok((task?, load?))
 }
 
 fn join<T>(thread: ScopedJoinHandle<'_, T>) -> T {

@@ -30,8 +30,6 @@ use send_window::{DEFAULT_WINDOW, SendWindows};
 
 const FRAME_HEADER_BYTES: usize = 9;
 const MESSAGE_HEADER_BYTES: usize = 5;
-/// The `RST_STREAM` error code with which a client cancels a call.
-const CANCEL: u32 = 8;
 /// The largest flow control window that HTTP/2 allows. The client uses it as the initial receive
 /// window of every stream.
 ///
@@ -192,12 +190,6 @@ impl Connection {
             }
         }
         self.scratch = message;
-    }
-
-    /// Cancels a stream with `RST_STREAM`.
-    pub(crate) fn cancel(&mut self, stream: u32) {
-        self.frame(RST_STREAM, 0, stream, &CANCEL.to_be_bytes());
-        self.forget(stream);
     }
 
     /// Drops the state of a closed stream, including data that would wait forever for its window.

@@ -9,18 +9,16 @@ use std::process::{Command, Stdio};
 
 use clap::{Args, ValueEnum};
 use quorate_sim_real::operator::transfer_leadership;
-use quorate_testkit::{CertificateAuthority, Cluster, Member, free_address};
+use quorate_testkit::{Cluster, Member, free_address};
 use serde::Deserialize;
 
 use super::stub_server::StubServer;
 use super::{Figures, Options, report};
 use crate::benchmarks::output::write_report;
 use crate::error::Context as _;
+use crate::mutual_tls::MutualTls;
 use crate::server::{BENCHMARK_FLAGS, Server};
 use crate::usage;
-
-const CLIENT_CERTIFICATE: &str = "client";
-const MEMBER_CERTIFICATE: &str = "member";
 
 /// The options of a run with the Go client.
 #[derive(Args)]
@@ -88,7 +86,7 @@ struct LoadResult {
 struct GoClient<'a> {
     binary: &'a Path,
     seconds: u64,
-    ca: Option<&'a CertificateAuthority>,
+    tls: Option<&'a MutualTls>,
 }
 
 /// A cluster that is paused while another is measured, so that it pays for its own background work.
@@ -99,18 +97,14 @@ struct Contender {
 
 pub(super) async fn run(options: &Options, binary: &Path) -> Result<(), String> {
     let selection = &options.go_client;
-    let ca = selection.mutual_tls.then(CertificateAuthority::new);
-    if let Some(ca) = &ca {
-        ca.issue(CLIENT_CERTIFICATE, "client", &[]);
-        ca.issue(MEMBER_CERTIFICATE, "", &["127.0.0.1"]);
-    }
+    let tls = selection.mutual_tls.then(MutualTls::new);
     let client = GoClient {
         binary,
         seconds: options.seconds,
-        ca: ca.as_ref(),
+        tls: tls.as_ref(),
     };
-    let mut ours = Contender::start("quorate", &options.paths.ours, options, client.ca)?;
-    let mut etcd = Contender::start("etcd", &options.paths.etcd, options, client.ca)?;
+    let mut ours = Contender::start("quorate", &options.paths.ours, options, client.tls)?;
+    let mut etcd = Contender::start("etcd", &options.paths.etcd, options, client.tls)?;
     let stub = selection
         .ceiling
         .then(|| StubServer::start(options.members));
@@ -153,17 +147,17 @@ impl Contender {
         name: &str,
         binary: &Path,
         options: &Options,
-        ca: Option<&CertificateAuthority>,
+        tls: Option<&MutualTls>,
     ) -> Result<Self, String> {
         let parent = options.paths.directory.as_deref();
         let mut server = Server::new(name, binary, parent, options.members, &BENCHMARK_FLAGS)?;
         let mut endpoints = server.cluster.client_urls();
-        if let Some(ca) = ca {
+        if let Some(tls) = tls {
             let addresses: Vec<_> = endpoints.iter().map(|_| free_address()).collect();
             endpoints = addresses.iter().map(|it| format!("https://{it}")).collect();
             let members = addresses.iter().enumerate().map(|(number, address)| {
                 let member = Member::new(binary, server.directory(), &format!("tls{number}"));
-                with_mutual_tls(member, address, ca)
+                tls.secure(member, address)
             });
             server.cluster = Cluster::from_members(members).with_args(&BENCHMARK_FLAGS);
             server.address = server.cluster[0].client_address();
@@ -185,21 +179,6 @@ impl Contender {
         self.server.cluster.pause(true);
         Ok(figures)
     }
-}
-
-/// Secures the member's peer port, and a second client port on `address`.
-fn with_mutual_tls(mut member: Member, address: &str, ca: &CertificateAuthority) -> Member {
-    let identity = ca.identity(MEMBER_CERTIFICATE);
-    member.peer_url = member.peer_url.replace("http:", "https:");
-    member
-        .with_tls_listener(address)
-        .with_client_cert_auth(ca)
-        .with_flag("--cert-file", &identity.cert_file)
-        .with_flag("--key-file", &identity.key_file)
-        .with_flag("--peer-cert-file", &identity.cert_file)
-        .with_flag("--peer-key-file", &identity.key_file)
-        .with_flag("--peer-trusted-ca-file", ca.ca_file())
-        .with_args(&["--peer-client-cert-auth"])
 }
 
 impl GoClient<'_> {
@@ -246,14 +225,7 @@ impl GoClient<'_> {
             format!("-duration={}s", self.seconds),
             format!("-endpoints={}", endpoints.join(",")),
         ]);
-        if let Some(ca) = self.ca {
-            let identity = ca.identity(CLIENT_CERTIFICATE);
-            command.args([
-                format!("-cacert={}", identity.trusted_ca_file),
-                format!("-cert={}", identity.cert_file),
-                format!("-key={}", identity.key_file),
-            ]);
-        }
+        command.args(self.tls.into_iter().flat_map(MutualTls::go_client_flags));
         command.stdout(Stdio::piped());
         command
     }

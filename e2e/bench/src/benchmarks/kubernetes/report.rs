@@ -1,223 +1,175 @@
-//! Formats the results of the `kubernetes` benchmark as medians and ranges, and compares them with
-//! targets and bounds.
+//! The Markdown report: the phases of each trial, and the largest size that each server held.
 
 use quorate_etcd_cli::table::Table;
 
-use crate::benchmarks::claims::Claim;
-use crate::benchmarks::output::ReportRow;
+use super::figures::{Outcome, Phase, PhaseFigures};
+use super::{chart, verdict};
+use crate::benchmarks::output::{Chart, ReportRow};
+use crate::stats::{Spread, format_number};
 
-/// A quantity that a workload measures, and Quorate's target for it.
-#[derive(Clone, Copy)]
-pub(super) struct Metric {
-    label: &'static str,
-    unit: &'static str,
-    target: Target,
-    bound: Option<Bound>,
-}
+/// A column's title, and its cell for a phase.
+type Column = (&'static str, fn(&PhaseFigures) -> String);
 
-impl Metric {
-    pub(super) const fn new(label: &'static str, unit: &'static str, target: Target) -> Self {
-        Self {
-            label,
-            unit,
-            target,
-            bound: None,
-        }
-    }
+const COLUMNS: [Column; 13] = [
+    ("seconds", |it| format!("{:.1}", it.seconds)),
+    ("writes/s", |it| format!("{:.0}", writes_per_second(it))),
+    ("failed", |it| it.traffic.failed_writes.to_string()),
+    ("lost", |it| it.traffic.lost_watches.to_string()),
+    ("p50 ms", |it| format_number(it.traffic.write_p50_ms)),
+    ("p99 ms", |it| format_number(it.traffic.write_p99_ms)),
+    ("max ms", |it| format_number(it.traffic.write_max_ms)),
+    ("lag p99", |it| format_number(it.traffic.lag_p99_ms)),
+    ("lag max", |it| format_number(it.traffic.lag_max_ms)),
+    ("cores", |it| {
+        format_number(it.member_cpu_seconds / it.seconds)
+    }),
+    ("client", |it| {
+        format_number(it.client_cpu_seconds / it.seconds)
+    }),
+    ("peak MB", |it| {
+        (it.peak_memory_bytes / 1_000_000).to_string()
+    }),
+    ("disk / payload", |it| {
+        let members = it.write_amplification.iter().map(|it| format!("{it:.1}"));
+        members.collect::<Vec<_>>().join(", ")
+    }),
+];
 
-    pub(super) const fn with_bound(mut self, bound: Bound) -> Self {
-        self.bound = Some(bound);
-        self
-    }
-}
+const LEGEND: &str = "\
+`failed` counts writes, and `lost` watches. Watch lag is in milliseconds. `cores` is the CPU use of all members, and
+`client` that of the Go client. `peak MB` is the anonymous memory of the largest member. `disk / payload` is the bytes
+that each member wrote to disk per byte of keys and values.
+";
 
-/// A result that `--check` requires on any machine.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Bound {
-    /// Zero in every round.
-    Zero,
-    /// A lower median than etcd's.
-    BelowEtcd,
-}
+impl ReportRow for Outcome {
+    const CHART: Option<Chart<Self>> = Some(chart::draw);
 
-/// A performance goal. Missing it never fails the run, because disk performance varies from minute
-/// to minute.
-#[derive(Clone, Copy)]
-pub(super) enum Target {
-    /// The metric is informational and has no target.
-    None,
-    AtMost(f64),
-    /// At most this multiple of etcd's result.
-    AtMostOfEtcd(f64),
-    /// At least this multiple of etcd's result.
-    AtLeastOfEtcd(f64),
-}
-
-impl Target {
-    fn describe(self) -> String {
-        match self {
-            Self::None => String::new(),
-            Self::AtMost(most) => format!("≤ {most}"),
-            Self::AtMostOfEtcd(part) => format!("≤ {part} of etcd's"),
-            Self::AtLeastOfEtcd(times) => format!("≥ {times} times etcd's"),
-        }
-    }
-
-    fn is_met(self, ours: f64, etcd: f64) -> Option<bool> {
-        match self {
-            Self::None => None,
-            Self::AtMost(most) => Some(ours <= most),
-            Self::AtMostOfEtcd(part) => Some(ours <= etcd * part),
-            Self::AtLeastOfEtcd(times) => Some(ours >= etcd * times),
-        }
+    fn markdown(trials: &[Self]) -> String {
+        let sections = trials.iter().map(|trial| {
+            let table = Table::new(&trial.phases).left("phase", |it| it.phase.name());
+            let table = COLUMNS
+                .iter()
+                .fold(table, |table, (title, cell)| table.right(title, cell));
+            format!(
+                "### {}\n\n{}\n{}\n\n",
+                title(trial),
+                table.markdown(),
+                conclusion(trial)
+            )
+        });
+        let sections: String = sections.collect();
+        format!("{sections}{LEGEND}\n### Summary\n\n{}", summary(trials))
     }
 }
 
-/// The median, minimum and maximum of one measurement on one server, across all benchmark rounds.
-#[derive(Clone, Copy, Debug, PartialEq, serde::Serialize)]
-pub(crate) struct Spread {
-    median: f64,
-    least: f64,
-    most: f64,
+pub(super) fn title(trial: &Outcome) -> String {
+    format!(
+        "{}, {} nodes, round {}",
+        trial.server, trial.nodes, trial.round
+    )
 }
 
-impl Spread {
-    pub(crate) fn of(mut rounds: Vec<f64>) -> Self {
-        rounds.sort_by(f64::total_cmp);
-        Self {
-            median: rounds[rounds.len() / 2],
-            least: rounds[0],
-            most: rounds[rounds.len() - 1],
-        }
-    }
-
-    pub(crate) fn text(self) -> String {
-        let [median, least, most] = [self.median, self.least, self.most].map(format_number);
-        match least == most {
-            true => median,
-            false => format!("{median} ({least} to {most})"),
-        }
-    }
+/// Returns the titles for [`phase_line`].
+pub(super) fn phase_header() -> String {
+    aligned_line("phase", COLUMNS.map(|(title, _)| title.to_owned()))
 }
 
-/// Formats a value with about three significant digits.
-pub(super) fn format_number(value: f64) -> String {
-    match value.abs() {
-        100.0.. => format!("{value:.0}"),
-        10.0.. => format!("{value:.1}"),
-        _ => format!("{value:.2}"),
-    }
+/// Formats a phase in columns of fixed width, for printing during a trial.
+pub(super) fn phase_line(figures: &PhaseFigures) -> String {
+    aligned_line(figures.phase.name(), COLUMNS.map(|(_, cell)| cell(figures)))
 }
 
-/// The results of both servers for one metric. `bench` is the workload's name, and `what` is the
-/// metric's label.
-#[derive(Clone, Debug, serde::Serialize)]
-pub(super) struct Row {
-    bench: &'static str,
-    what: &'static str,
-    unit: &'static str,
-    quorate: Spread,
-    etcd: Spread,
-    target: String,
-    is_reached: Option<bool>,
-    #[serde(skip)]
-    bound: Option<Bound>,
+fn aligned_line(phase: &str, cells: [String; COLUMNS.len()]) -> String {
+    let cells = cells.iter().zip(COLUMNS);
+    let cells = cells.map(|(cell, (title, _))| format!("{cell:>0$}", title.len()));
+    format!("{phase:<9} {}", cells.collect::<Vec<_>>().join("  "))
 }
 
-impl Row {
-    pub(super) fn new(bench: &'static str, metric: Metric, rounds: [Vec<f64>; 2]) -> Self {
-        let [quorate, etcd] = rounds.map(Spread::of);
-        Self {
-            bench,
-            what: metric.label,
-            unit: metric.unit,
-            quorate,
-            etcd,
-            target: metric.target.describe(),
-            is_reached: metric.target.is_met(quorate.median, etcd.median),
-            bound: metric.bound,
-        }
+pub(super) fn conclusion(trial: &Outcome) -> String {
+    let mut lines = vec![match &trial.failure {
+        None => "Held.".to_owned(),
+        Some(failure) => format!("Not held: {failure}."),
+    }];
+    lines.extend(
+        trial
+            .interruption
+            .iter()
+            .map(|it| format!("The trial ended early: {it}.")),
+    );
+    let cpu_us = verdict::cpu_us_per_write(&[trial]);
+    if cpu_us.is_finite() {
+        lines.push(format!(
+            "The members used {cpu_us:.0} µs of CPU time per write in the steady phases."
+        ));
     }
-
-    /// Checks the metric's bound, if it has one.
-    pub(super) fn claim(&self) -> Option<Claim> {
-        let (required, holds) = match self.bound? {
-            Bound::Zero => ("0", self.quorate.most == 0.0),
-            Bound::BelowEtcd => ("below etcd's", self.quorate.median < self.etcd.median),
+    if let Some(overload) = trial.phases.iter().find(|it| it.phase == Phase::Overload) {
+        let recovery = match trial.recovery_seconds {
+            Some(seconds) => format!("recovered after {seconds:.0} s"),
+            None => "did not recover".to_owned(),
         };
-        let text = format!(
-            "{}: {} must be {required}: Quorate {}, etcd {} {}",
-            self.bench,
-            self.what,
-            self.quorate.text(),
-            self.etcd.text(),
-            self.unit
-        );
-        Some(Claim { text, holds })
+        let rate = writes_per_second(overload);
+        lines.push(format!(
+            "The cluster completed {rate:.0} writes/s under overload, and {recovery}."
+        ));
     }
+    lines.join("\n")
 }
 
-impl ReportRow for Row {
-    fn markdown(rows: &[Self]) -> String {
-        Table::new(rows)
-            .left("workload", |row| row.bench)
-            .left("measurement", |row| format!("{}, {}", row.what, row.unit))
-            .right("Quorate", |row| row.quorate.text())
-            .right("etcd", |row| row.etcd.text())
-            .left("target", |row| &row.target)
-            .left("met", |row| match row.is_reached {
-                None => "",
-                Some(true) => "yes",
-                Some(false) => "**no**",
-            })
-            .markdown()
+fn writes_per_second(figures: &PhaseFigures) -> f64 {
+    figures.traffic.writes as f64 / figures.seconds
+}
+
+fn summary(trials: &[Outcome]) -> String {
+    let mut servers = Vec::new();
+    for trial in trials {
+        if !servers.contains(&trial.server) {
+            servers.push(trial.server.clone());
+        }
     }
+    Table::new(&servers)
+        .left("server", String::clone)
+        .right("largest size held: median (range)", |server| {
+            let sizes = largest_held(trials, server);
+            Spread::of(sizes.into_iter().map(|it| it as f64).collect()).text()
+        })
+        .right("by round", |server| {
+            format!("{:?}", largest_held(trials, server))
+        })
+        .markdown()
+}
+
+/// Returns the largest size that the server held in each round, or 0 if it held none.
+fn largest_held(trials: &[Outcome], server: &str) -> Vec<u64> {
+    let trials: Vec<_> = trials.iter().filter(|it| it.server == server).collect();
+    let rounds = trials.chunk_by(|a, b| a.round == b.round);
+    let largest = rounds.map(|round| {
+        let held = round.iter().filter(|it| it.failure.is_none());
+        held.map(|it| it.nodes).max().unwrap_or(0)
+    });
+    largest.collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn holds(bound: Bound, quorate: [f64; 3], etcd: [f64; 3]) -> bool {
-        let metric = Metric::new("cost", "units", Target::None).with_bound(bound);
-        let row = Row::new("heartbeats", metric, [quorate.into(), etcd.into()]);
-        row.claim().unwrap().holds
-    }
-
     #[test]
-    fn zero_bound_fails_on_a_single_round() {
-        assert!(holds(Bound::Zero, [0.0; 3], [5.0; 3]));
-        assert!(!holds(Bound::Zero, [0.0, 1.0, 0.0], [5.0; 3]));
-    }
-
-    #[test]
-    fn etcd_bound_fails_unless_the_median_is_lower() {
-        assert!(holds(Bound::BelowEtcd, [0.5, 0.6, 3.0], [1.0; 3]));
-        assert!(!holds(Bound::BelowEtcd, [0.5, 1.0, 3.0], [1.0; 3]));
-    }
-
-    #[test]
-    fn missed_target_is_not_a_claim() {
-        let metric = Metric::new("latency", "ms", Target::AtMost(1.0));
-        let row = Row::new("heartbeats", metric, [vec![2.0], vec![1.0]]);
-        assert!(row.claim().is_none());
-    }
-
-    #[test]
-    fn row_checks_median_against_target_and_shows_range() {
-        let row = |target| {
-            let metric = Metric::new("p99 of writes", "ms", target);
-            Row::new("heartbeats", metric, [vec![9.0, 1.0, 2.0], vec![10.0; 3]])
-        };
-        assert_eq!(row(Target::AtMost(2.0)).is_reached, Some(true));
-        assert_eq!(row(Target::AtMost(1.9)).is_reached, Some(false));
-        assert_eq!(row(Target::AtMostOfEtcd(0.2)).is_reached, Some(true));
-        assert_eq!(row(Target::AtMostOfEtcd(0.1)).is_reached, Some(false));
-        assert_eq!(row(Target::AtLeastOfEtcd(0.2)).is_reached, Some(true));
-        assert_eq!(row(Target::AtLeastOfEtcd(2.0)).is_reached, Some(false));
-        assert_eq!(row(Target::None).is_reached, None);
-        let text = Row::markdown(&[row(Target::AtMostOfEtcd(0.1))]);
-        let line = "| heartbeats | p99 of writes, ms | 2.00 (1.00 to 9.00) | 10.0 | ≤ 0.1 of etcd's | **no** |";
-        assert_eq!(text.lines().last(), Some(line));
+    fn summary_has_the_largest_held_size_of_each_round() {
+        let trials = [
+            ("a", 1, 100, true),
+            ("b", 1, 800, true),
+            ("a", 1, 400, false),
+            ("a", 1, 200, true),
+            ("a", 2, 100, false),
+        ];
+        let trials = trials.map(|(server, round, nodes, is_held)| Outcome {
+            server: server.to_owned(),
+            round,
+            nodes,
+            failure: (!is_held).then(String::new),
+            ..Outcome::default()
+        });
+        assert_eq!(largest_held(&trials, "a"), [200, 0]);
+        assert!(summary(&trials).ends_with("| b | 800 | [800] |\n"));
     }
 }

@@ -133,48 +133,12 @@ struct PodStore {
 
 /// Runs the benchmark and writes the report.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
-    let points = measure(options, true).await?;
+    let points = measure(options).await?;
     write_report(&options.output, "memory", &points)?;
     Ok(true)
 }
 
-/// Bytes of memory and disk space used per byte stored.
-pub(crate) struct CostPerByte {
-    /// Resident memory, including mapped files.
-    pub(crate) memory: f64,
-    pub(crate) disk: f64,
-}
-
-/// Stores `pods` Kubernetes pod objects and updates each five times. Returns the memory and disk
-/// space used per stored byte, first for Quorate and then for etcd.
-pub(crate) async fn cost_per_byte(
-    ours: &Path,
-    etcd: &Path,
-    pods: u64,
-    directory: Option<PathBuf>,
-) -> Result<[CostPerByte; 2], String> {
-    let options = Options {
-        ours: ours.to_path_buf(),
-        etcd: Some(etcd.to_path_buf()),
-        pods,
-        updates: 5,
-        points: 1,
-        seed: 1,
-        encrypted: false,
-        output: PathBuf::new(),
-        directory,
-        whole_file_system: false,
-    };
-    let points = measure(&options, false).await?;
-    let point = points.last().ok_or("nothing was measured")?;
-    let etcd = point.etcd.ok_or("etcd was not measured")?;
-    Ok([point.ours, etcd].map(|figures| CostPerByte {
-        memory: figures.resident_bytes as f64 / point.stored_bytes as f64,
-        disk: figures.disk_bytes as f64 / point.stored_bytes as f64,
-    }))
-}
-
-async fn measure(options: &Options, restarts: bool) -> Result<Vec<Point>, String> {
+async fn measure(options: &Options) -> Result<Vec<Point>, String> {
     let mut servers = vec![PodStore::start(options, "quorate", &options.ours).await?];
     if let Some(etcd) = &options.etcd {
         servers.push(PodStore::start(options, "etcd", etcd).await?);
@@ -195,10 +159,8 @@ async fn measure(options: &Options, restarts: bool) -> Result<Vec<Point>, String
         let when_idle = async |store: &mut PodStore| store.figures(objects).await;
         points.push(point(stored_bytes, &mut servers, when_idle).await?);
     }
-    if restarts {
-        let restarted = async |store: &mut PodStore| store.figures_after_restart(objects).await;
-        points.push(point(stored_bytes, &mut servers, restarted).await?);
-    }
+    let restarted = async |store: &mut PodStore| store.figures_after_restart(objects).await;
+    points.push(point(stored_bytes, &mut servers, restarted).await?);
     Ok(points)
 }
 
