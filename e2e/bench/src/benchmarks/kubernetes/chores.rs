@@ -104,7 +104,7 @@ impl Trial<'_> {
         self.task(&format!("rejoin {index}")).await
     }
 
-    /// Takes the API servers of a follower, or of the only member, out of service. Returns its index.
+    /// Takes the API servers of a follower or the only member out of service. Returns its index.
     async fn take_member_out(&mut self) -> Result<usize, Stop> {
         let last = self.cluster.len() - 1;
         let url = self.cluster[last].client_url.clone();
