@@ -1,7 +1,10 @@
 //! Cache-efficient search in a sorted key list, using prefix truncation and abbreviated keys.
 //!
-//! The common prefix is stored once, and each key is abbreviated to its next eight bytes in a
+//! The common prefix is stored once, and each key is abbreviated to its next seven bytes in a
 //! contiguous `u64` array. The caller owns the full keys, and compares them only to break ties.
+//!
+//! The pods of one Kubernetes deployment differ only at the end of a long key, so they all tie. The
+//! eighth byte is therefore a *fingerprint*, a hash that singles out a key among its ties.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -17,14 +20,17 @@ const GROWTH: usize = 32;
 /// elements, and scans a block linearly. Outside tests, a block fills four CPU cache lines.
 const BLOCK: usize = if SMALL_SIZES { 3 } else { 32 };
 
+/// The bits of an abbreviation that hold the fingerprint. The list is sorted by the other bits.
+const FINGERPRINT_BITS: u64 = 0xff;
+
 /// A compact form of a sorted list of keys. It holds the keys' common prefix and an 8-byte
 /// abbreviation of each key.
 #[derive(Debug, Default)]
 pub(super) struct AbbreviatedKeys {
     /// A prefix that all keys share.
     prefix: Box<[u8]>,
-    /// The abbreviation of each key: the first eight bytes that follow `prefix`, read as a
-    /// big-endian integer. A key with fewer bytes is padded with zeros.
+    /// The abbreviation of each key: the first seven bytes that follow `prefix`, and then the
+    /// fingerprint, read as a big-endian integer. A key with fewer bytes is padded with zeros.
     abbrevs: Vec<u64>,
 }
 
@@ -37,21 +43,21 @@ impl AbbreviatedKeys {
             common_prefix(key(0), key(len - 1)).into()
         };
         let abbrevs = (0..len)
-            .map(|position| abbreviate(&key(position)[prefix.len()..]))
+            .map(|position| abbreviate(key(position), prefix.len()))
             .collect();
         Self { prefix, abbrevs }
     }
 
-    /// Creates the list from a common prefix and the already abbreviated keys.
-    pub(super) fn from_parts(prefix: &[u8], abbrevs: Vec<u64>) -> Self {
+    /// Creates the list from a common prefix, and each key's next eight bytes and fingerprint.
+    pub(super) fn from_parts(prefix: &[u8], keys: impl Iterator<Item = (u64, u8)>) -> Self {
         Self {
             prefix: prefix.into(),
-            abbrevs,
+            abbrevs: keys.map(|(head, hash)| join(head, hash)).collect(),
         }
     }
 
     /// Returns the range of positions at which `key` could be. The search compares only the prefix
-    /// that all keys share and the next eight bytes of each key. Keys before the range are smaller
+    /// that all keys share and the next seven bytes of each key. Keys before the range are smaller
     /// than `key`, and keys after the range are greater.
     pub(super) fn search(&self, key: &[u8]) -> Range<usize> {
         let len = self.abbrevs.len();
@@ -62,13 +68,23 @@ impl AbbreviatedKeys {
             Ordering::Equal if shared < self.prefix.len() => return 0..0,
             Ordering::Equal => {}
         }
-        let abbrev = abbreviate(&key[shared..]);
-        let low = count_below(&self.abbrevs, abbrev);
-        let equal = self.abbrevs[low..]
-            .iter()
-            .take_while(|other| **other == abbrev)
-            .count();
-        low..low + equal
+        let lowest = join(head_of(&key[shared..]), 0);
+        let start = count_below(&self.abbrevs, lowest);
+        let is_tie = |other: &u64| other & !FINGERPRINT_BITS == lowest;
+        // There are usually either very few ties, or so many that counting them would be slow.
+        let rest = &self.abbrevs[start..];
+        let ties = match rest.get(BLOCK).is_some_and(is_tie) {
+            true => rest.partition_point(is_tie),
+            false => rest.iter().take_while(|other| is_tie(other)).count(),
+        };
+        start..start + ties
+    }
+
+    /// Returns the positions among `ties` whose fingerprint is that of `key`.
+    pub(super) fn candidates(&self, ties: Range<usize>, key: &[u8]) -> impl Iterator<Item = usize> {
+        let hash = fingerprint(key);
+        let abbrevs = self.abbrevs[ties.clone()].iter().zip(ties);
+        abbrevs.filter_map(move |(abbrev, at)| (*abbrev as u8 == hash).then_some(at))
     }
 
     /// Warms the CPU cache with the memory that `search` reads first. Returns a meaningless sum,
@@ -90,15 +106,15 @@ impl AbbreviatedKeys {
         } else if !key.starts_with(&self.prefix) {
             self.prefix = common_prefix(key, &self.prefix).into();
             for (position, abbrev) in self.abbrevs.iter_mut().enumerate() {
-                *abbrev = abbreviate(&other(position)[self.prefix.len()..]);
+                let head = head_of(&other(position)[self.prefix.len()..]);
+                *abbrev = join(head, *abbrev as u8);
             }
         }
         if self.abbrevs.len() == self.abbrevs.capacity() {
             self.abbrevs
                 .reserve_exact(GROWTH.max(self.abbrevs.len() / 8));
         }
-        self.abbrevs
-            .insert(at, abbreviate(&key[self.prefix.len()..]));
+        self.abbrevs.insert(at, abbreviate(key, self.prefix.len()));
     }
 
     pub(super) fn remove(&mut self, at: usize) {
@@ -118,18 +134,21 @@ impl AbbreviatedKeys {
     pub(super) fn check<'a>(&self, len: usize, key: impl Fn(usize) -> &'a [u8]) {
         assert_eq!(self.abbrevs.len(), len, "there is one abbreviation per key");
         for (position, abbrev) in self.abbrevs.iter().enumerate() {
-            let rest = key(position).strip_prefix(&*self.prefix);
-            let rest = rest.expect("all keys begin with the prefix");
+            let key = key(position);
+            assert!(
+                key.starts_with(&self.prefix),
+                "all keys begin with the prefix"
+            );
             assert_eq!(
                 *abbrev,
-                abbreviate(rest),
+                abbreviate(key, self.prefix.len()),
                 "the abbreviation matches its key"
             );
         }
     }
 }
 
-/// Returns how many elements of `abbrevs` are less than `abbrev`. `abbrevs` must be sorted.
+/// Returns how many elements of `abbrevs` are less than `abbrev`. Those must come first.
 ///
 /// The list in a leaf of the key index is rarely in the CPU cache, so each step of a binary search
 /// would wait for a cache miss. Short lists are therefore searched with two linear scans, in which
@@ -152,7 +171,20 @@ pub(super) fn common_prefix<'a>(one: &'a [u8], other: &[u8]) -> &'a [u8] {
     &one[..len]
 }
 
-fn abbreviate(rest: &[u8]) -> u64 {
+pub(super) fn fingerprint(key: &[u8]) -> u8 {
+    crc32c::crc32c(key) as u8
+}
+
+fn abbreviate(key: &[u8], prefix_len: usize) -> u64 {
+    join(head_of(&key[prefix_len..]), fingerprint(key))
+}
+
+fn join(head: u64, fingerprint: u8) -> u64 {
+    head & !FINGERPRINT_BITS | u64::from(fingerprint)
+}
+
+/// Returns the first eight bytes of `rest`, padded with zeros.
+fn head_of(rest: &[u8]) -> u64 {
     if let Some(abbrev) = rest.first_chunk() {
         return u64::from_be_bytes(*abbrev);
     }
@@ -164,6 +196,22 @@ fn abbreviate(rest: &[u8]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn fingerprints_single_out_keys_that_differ_only_at_the_end() {
+        let key = |number: usize| format!("/pods/{}/a-long-deployment-{number:04}", number / 250);
+        let keys: Vec<_> = (0..500).map(key).collect();
+        let list = AbbreviatedKeys::build(keys.len(), |at| keys[at].as_bytes());
+        let mut compared = 0;
+        for (at, key) in keys.iter().enumerate() {
+            let ties = list.search(key.as_bytes());
+            assert_eq!(ties, if at < 250 { 0..250 } else { 250..500 });
+            let mut candidates = list.candidates(ties, key.as_bytes());
+            compared += 1 + candidates.position(|it| it == at).unwrap();
+        }
+        // A binary search would compare eight keys per lookup.
+        assert!(compared < 2 * keys.len(), "{compared}");
+    }
 
     #[test]
     fn count_below_matches_binary_search() {

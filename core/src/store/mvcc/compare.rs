@@ -53,6 +53,10 @@ pub(super) fn poll_compare(
 ) -> Poll<Result<bool, RequestError>> {
     let keys = KeyRange::new(&compare.key, &compare.range_end);
     let by_value = is_target(compare, CompareTarget::Value);
+    if compare.range_end.is_empty() && !by_value {
+        budget.spend(1);
+        return Poll::Ready(Ok(metadata_holds(shared, revision, compare)));
+    }
     let decode = |record: StoredRecord| match by_value {
         true => shared.damage.check(record.decode()),
         false => Ok(record.decode_without_value()),
@@ -96,6 +100,29 @@ pub(super) fn poll_compare(
         progress.records = records.into_iter();
     }
     Poll::Ready(Ok(progress.has_found_key || holds_without_key(compare)))
+}
+
+/// Evaluates a comparison of one key's revisions, version or lease. Every Kubernetes write has one,
+/// so this neither allocates nor copies the record.
+fn metadata_holds(shared: &Shared, revision: i64, compare: &pb::Compare) -> bool {
+    let state = shared.read();
+    if revision < state.floor {
+        // As in a scan, a snapshot has replaced the store.
+        return false;
+    }
+    let row = state.get(&compare.key, revision);
+    if row.is_tombstone() {
+        return holds_without_key(compare);
+    }
+    let fields = state.arena.metadata(row);
+    let kv = KeyValue {
+        create_revision: fields.create,
+        mod_revision: fields.modified,
+        version: fields.version,
+        lease: fields.lease,
+        ..KeyValue::default()
+    };
+    holds_for(compare, &kv)
 }
 
 impl View {

@@ -20,6 +20,10 @@ const LEAF_KEYS_MAX: Size =
     Size::new("index leaf keys", if SMALL_SIZES { 8 } else { 512 }).at_least(2);
 const LEAF_GROWTH: usize = 32;
 
+/// The most keys that a lookup compares because their fingerprint matches. A binary search follows,
+/// so keys with equal fingerprints cannot make a lookup slow.
+const CANDIDATES_MAX: usize = 4;
+
 /// The number of keys that are prefetched together. A CPU can have about this many memory loads
 /// outstanding.
 pub(crate) const PREFETCHED_KEYS: usize = 16;
@@ -42,6 +46,7 @@ pub(super) struct SortableRow {
     pub(super) abbrev: u128,
     pub(super) main: i64,
     pub(super) row: Location,
+    fingerprint: u8,
 }
 
 impl SortableRow {
@@ -49,12 +54,24 @@ impl SortableRow {
     /// bytes that follow the first `prefix_len` bytes. That prefix is skipped because all keys
     /// share it.
     pub(super) fn new(key: &[u8], prefix_len: usize, main: i64, row: Location) -> Self {
+        let fingerprint = abbreviated_keys::fingerprint(key);
+        let mut sortable = Self {
+            abbrev: 0,
+            main,
+            row,
+            fingerprint,
+        };
+        sortable.abbreviate(key, prefix_len);
+        sortable
+    }
+
+    /// Takes the abbreviation from another part of the row's key.
+    pub(super) fn abbreviate(&mut self, key: &[u8], prefix_len: usize) {
         let rest = key.get(prefix_len..).unwrap_or(&[]);
         let mut abbrev = [0; 16];
         let len = rest.len().min(abbrev.len());
         abbrev[..len].copy_from_slice(&rest[..len]);
-        let abbrev = u128::from_be_bytes(abbrev);
-        Self { abbrev, main, row }
+        self.abbrev = u128::from_be_bytes(abbrev);
     }
 }
 
@@ -150,9 +167,12 @@ impl Index {
             .flatten()
             .map(|(_, leaf)| leaf.abbrevs.prefetch());
         black_box(abbrevs.fold(0, u64::wrapping_add));
-        let positions =
-            leaves.map(|it| it.map(|(key, leaf)| (leaf, leaf.abbrevs.search(key).start)));
-        let rows = positions.map(|it| it.and_then(|(leaf, row)| leaf.rows.get(row).copied()));
+        let positions = leaves.map(|it| {
+            let (key, leaf) = it?;
+            let ties = leaf.abbrevs.search(key);
+            Some((leaf, leaf.abbrevs.candidates(ties, key).next()?))
+        });
+        let rows = positions.map(|it| it.map(|(leaf, row)| leaf.rows[row]));
         arena.prefetch(rows.into_iter().flatten());
     }
 
@@ -444,7 +464,7 @@ impl Leaf {
 
     /// Builds a leaf during bulk loading, from the sorted rows in `part`.
     ///
-    /// For each key, a leaf stores an abbreviation: the 8 bytes that follow the prefix that all of
+    /// For each key, a leaf stores an abbreviation of the 8 bytes that follow the prefix that all of
     /// the leaf's keys share. `part` already holds 16 bytes of each key. If those include the
     /// abbreviation, the full key is not read.
     fn from_sorted(arena: &Arena, part: &[SortableRow], prefix_len: usize) -> Self {
@@ -467,9 +487,9 @@ impl Leaf {
         let shift = 64 - 8 * skipped;
         let abbrevs = part
             .iter()
-            .map(|sortable| (sortable.abbrev >> shift) as u64);
+            .map(|sortable| ((sortable.abbrev >> shift) as u64, sortable.fingerprint));
         Self {
-            abbrevs: AbbreviatedKeys::from_parts(prefix, abbrevs.collect()),
+            abbrevs: AbbreviatedKeys::from_parts(prefix, abbrevs),
             main_max: part.iter().map(|sortable| sortable.main).max().unwrap_or(0),
             rows,
         }
@@ -477,6 +497,13 @@ impl Leaf {
 
     fn find(&self, arena: &Arena, key: &[u8]) -> Result<usize, usize> {
         let equal = self.abbrevs.search(key);
+        if equal.len() > 1 {
+            let candidates = self.abbrevs.candidates(equal.clone(), key);
+            let is_key = |row: &usize| arena.key(self.rows[*row]) == key;
+            if let Some(row) = candidates.take(CANDIDATES_MAX).find(is_key) {
+                return Ok(row);
+            }
+        }
         let start = equal.start;
         let found = self.rows[equal].binary_search_by(|row| arena.key(*row).cmp(key));
         found.map(|row| start + row).map_err(|row| start + row)

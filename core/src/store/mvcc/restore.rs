@@ -203,8 +203,7 @@ impl UnsortedRows {
     fn finish(mut self, arena: &Arena) -> (Vec<SortableRow>, usize) {
         let prefix_len = self.prefix_len();
         for sortable in &mut self.rows[..self.outdated] {
-            let SortableRow { main, row, .. } = *sortable;
-            *sortable = SortableRow::new(arena.key(row), prefix_len, main, row);
+            sortable.abbreviate(arena.key(sortable.row), prefix_len);
         }
         (self.rows, prefix_len)
     }
@@ -256,7 +255,7 @@ fn sort(arena: &Arena, rows: &mut [SortableRow], offset: usize, passes_left: usi
         }
         let abbrev = equal[0].abbrev;
         for sortable in &mut *equal {
-            *sortable = SortableRow::new(key(sortable), next, sortable.main, sortable.row);
+            sortable.abbreviate(key(sortable), next);
         }
         sort(arena, equal, next, passes_left - 1);
         equal

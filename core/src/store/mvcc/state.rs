@@ -298,6 +298,16 @@ impl State {
         (!row.is_tombstone()).then(|| self.arena.share(row))
     }
 
+    /// Returns the version of a key before the transaction that wrote its row at the (main, sub)
+    /// `revision`. Watches read recent rows, so the history is in the CPU cache, unlike the index.
+    pub(super) fn find_replaced(&self, revision: (i64, i64)) -> Option<StoredRecord> {
+        let Self { history, arena, .. } = self;
+        let row = history.iter(history.seek(arena, revision)).next();
+        let row = row.filter(|row| arena.revision(*row) == revision)?;
+        let replaced = self.row_at(row, revision.0 - 1, &mut 0);
+        (!replaced.is_tombstone()).then(|| arena.share(replaced))
+    }
+
     /// Returns the newest version at or below `revision` of the key whose newest row is `newest`.
     /// Adds the number of other versions visited to `steps`.
     pub(super) fn row_at(&self, newest: Location, revision: i64, steps: &mut usize) -> Location {

@@ -66,7 +66,10 @@ impl View {
         key: &[u8],
         revision: Revision,
     ) -> Result<Option<KeyValue>, RequestError> {
-        self.get_before_within(key, revision, Reach::Uncompacted)
+        let state = self.shared.read();
+        let found = (revision.0 > state.compacted).then(|| state.find(key, revision.0 - 1));
+        drop(state);
+        self.decode(found.flatten())
     }
 
     /// Returns whether the events of `revision` are within `reach`. Call this after reading them,
@@ -75,27 +78,29 @@ impl View {
         revision >= self.shared.compacted() || revision >= reach.oldest(&self.shared.read())
     }
 
-    /// Like [`Self::get_before`], for revisions within `reach`.
-    pub(crate) fn get_before_within(
+    /// Like [`Self::get_before`], for the key of the row at the (main, sub) `revision`, which must
+    /// be within `reach`.
+    pub(crate) fn get_replaced(
         &self,
-        key: &[u8],
-        revision: Revision,
+        revision: (i64, i64),
         reach: Reach,
     ) -> Result<Option<KeyValue>, RequestError> {
-        let read = self
-            .find_before(key, revision, reach)
-            .map(StoredRecord::decode);
-        self.shared.damage.check(read.transpose())
+        self.decode(self.find_replaced(revision, reach))
     }
 
-    fn find_before(&self, key: &[u8], revision: Revision, reach: Reach) -> Option<StoredRecord> {
+    fn find_replaced(&self, revision: (i64, i64), reach: Reach) -> Option<StoredRecord> {
         let state = self.shared.read();
-        (revision.0 > reach.oldest(&state)).then(|| state.find(key, revision.0 - 1))?
+        (revision.0 > reach.oldest(&state)).then(|| state.find_replaced(revision))?
+    }
+
+    fn decode(&self, record: Option<StoredRecord>) -> Result<Option<KeyValue>, RequestError> {
+        let read = record.map(StoredRecord::decode);
+        self.shared.damage.check(read.transpose())
     }
 
     /// Starts loading the cold values of the watch event for `row`. Returns whether to wait for them.
     pub(crate) fn load_in_background(&self, row: &StoredRow, with_previous: bool) -> bool {
-        let previous = || self.find_before(row.key(), Revision(row.main), Reach::Retained);
+        let previous = || self.find_replaced((row.main, row.sub), Reach::Retained);
         row.record.load_in_background(Access::Sequential)
             || with_previous && previous().is_some_and(|it| it.load_in_background(Access::Random))
     }

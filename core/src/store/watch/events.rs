@@ -8,7 +8,6 @@ use quorate_proto::mvccpb;
 use quorate_proto::mvccpb::event::EventType;
 
 use crate::primitives::error::RequestError;
-use crate::primitives::types::Revision;
 use crate::store::mvcc::{Reach, StoredRow, View};
 
 /// Decodes an MVCC row into a put or delete event. Fails on a damaged value.
@@ -34,7 +33,7 @@ pub(super) fn to_event(
     }
     let is_create = !row.tombstone && kv.create_revision == kv.mod_revision;
     let prev_kv = match with_prev_kv && !is_create {
-        true => view.get_before_within(&kv.key, Revision(kv.mod_revision), reach)?,
+        true => view.get_replaced((row.main, row.sub), reach)?,
         false => None,
     };
     Ok(mvccpb::Event {
