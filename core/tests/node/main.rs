@@ -8,6 +8,7 @@ mod backups;
 mod checkpoints;
 mod client;
 mod cluster;
+mod compactions;
 mod corruption;
 mod counts;
 mod damaged_values;

@@ -96,7 +96,7 @@ use repair::replacement::Replacements;
 use repair::values::ValueRepairs;
 use snapshots::Snapshots;
 use space::Space;
-use upkeep::{COMPACT_INTERVAL, Upkeep};
+use upkeep::Upkeep;
 use versions::Versions;
 
 /// The limit on pending proposals and reads. Further requests fail with `too many requests`.
@@ -328,15 +328,7 @@ impl Node {
         if self.has_apply_backlog() && !self.backlog.is_stalled() {
             return cx.now;
         }
-        // If a compaction is in progress, wake up soon to run its next step. The exception is a
-        // compaction that a reader is blocking. That compaction waits for the next Raft tick, to
-        // avoid spinning.
-        let store = &cx.state.store;
-        let compaction = if store.is_compacting() && !store.is_compaction_blocked() {
-            cx.now.after(COMPACT_INTERVAL)
-        } else {
-            Time::NEVER
-        };
+        let compaction = self.upkeep.compaction_deadline(cx);
         // Revoking an expired lease takes a Raft proposal. If this member cannot propose right now,
         // ignore the next lease expiration when choosing the wake-up time. A later Raft tick
         // handles the expired leases.

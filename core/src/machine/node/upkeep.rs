@@ -25,7 +25,13 @@ const PUBLICATIONS_MAX: usize = 64;
 const COMPACT_ROWS_PER_FLUSH: Size = Size::new("upkeep compact rows per flush", 2000);
 /// The interval between compaction steps on an idle node. A step takes about half of the interval,
 /// so other threads can run during the other half.
-pub(super) const COMPACT_INTERVAL: Duration = Duration::from_millis(2);
+const COMPACT_INTERVAL: Duration = Duration::from_millis(2);
+/// The pause after a compaction step while writes arrive. All members compact at the same time, so a
+/// step after every batch of writes would slow down the whole cluster.
+const COMPACT_PAUSE: Duration = Duration::from_millis(15);
+/// A pause ends early enough for compaction to visit this many rows for each row that is written. It
+/// visits a row up to three times, so it always outruns the writes.
+const VISITS_PER_WRITTEN_ROW: u64 = 12;
 
 /// The state of the publication, which is proposed until it is applied, and of compactions.
 #[derive(Debug, Default)]
@@ -37,6 +43,9 @@ pub(super) struct Upkeep {
     /// The delayed replies to compaction requests that set `physical`. Each reply is sent once the
     /// compaction to its revision has finished. The revisions are ascending.
     compactions: VecDeque<(Revision, Ticket, Response)>,
+    /// The end of the pause after the last compaction step, and `Store::rows_written` at that step.
+    pause_ends: Time,
+    rows_written: u64,
 }
 
 impl Upkeep {
@@ -109,9 +118,33 @@ impl Upkeep {
     }
 
     pub(super) fn run_compaction_step(&mut self, cx: &mut Context) {
-        if cx.state.store.is_compacting() {
-            cx.state.store.compact_step(COMPACT_ROWS_PER_FLUSH.get());
-            self.reply_to_finished_compactions(cx);
+        let store = &mut cx.state.store;
+        if !store.is_compacting() {
+            return;
+        }
+        let (rows_max, rows_written) = (COMPACT_ROWS_PER_FLUSH.get(), store.rows_written());
+        let new_rows = rows_written.abs_diff(self.rows_written);
+        let is_outrun = new_rows * VISITS_PER_WRITTEN_ROW >= rows_max as u64;
+        let is_awaited = !self.compactions.is_empty();
+        if cx.now < self.pause_ends && !is_outrun && !is_awaited {
+            return;
+        }
+        store.compact_step(rows_max);
+        self.rows_written = rows_written;
+        self.pause_ends = match new_rows > 0 && !is_awaited && store.is_compacting() {
+            true => cx.now.after(COMPACT_PAUSE),
+            false => cx.now,
+        };
+        self.reply_to_finished_compactions(cx);
+    }
+
+    /// Returns when to run the next compaction step. A compaction that a reader blocks waits for the
+    /// next Raft tick, to avoid spinning.
+    pub(super) fn compaction_deadline(&self, cx: &Context) -> Time {
+        let store = &cx.state.store;
+        match store.is_compacting() && !store.is_compaction_blocked() {
+            true => self.pause_ends.max(cx.now.after(COMPACT_INTERVAL)),
+            false => Time::NEVER,
         }
     }
 

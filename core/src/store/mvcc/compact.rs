@@ -140,6 +140,11 @@ impl Store {
         self.compaction.is_none()
     }
 
+    /// Returns a count of the rows that writes have added. A snapshot resets it.
+    pub(crate) fn rows_written(&self) -> u64 {
+        self.shared.read().rows_written
+    }
+
     /// Returns the revision of the last requested compaction (etcd's `scheduledCompactRev`).
     pub(crate) fn scheduled_compaction(&self) -> Option<Revision> {
         self.shared.read().scheduled.map(Revision)

@@ -237,6 +237,8 @@ pub(super) struct State {
     /// The total size, in bytes, that all stored versions of all keys would take up in a checkpoint
     /// (`db` file).
     pub(super) checkpoint_bytes: u64,
+    /// The number of rows that transactions have added to this state.
+    pub(super) rows_written: u64,
     /// The number of times that a snapshot has replaced the store's contents.
     pub(super) epoch: u64,
     pub(super) file_changes: FileChanges,
@@ -259,6 +261,7 @@ impl State {
             finished: None,
             hashes: VecDeque::new(),
             checkpoint_bytes: 0,
+            rows_written: 0,
             epoch: 0,
             file_changes: FileChanges::default(),
         }
@@ -583,6 +586,7 @@ impl State {
         self.history.push(revision, row);
         self.samples.add(&self.arena, row);
         self.newest = revision.0;
+        self.rows_written += 1;
         self.checkpoint_bytes += self.checkpoint_row_bytes(row);
     }
 

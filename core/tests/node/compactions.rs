@@ -1,0 +1,49 @@
+//! Tests the pace at which a node removes compacted rows.
+
+use quorate_proto::etcdserverpb::request_op::Request::RequestPut;
+
+use super::client::{put_request, txn};
+use super::cluster::Cluster;
+
+/// Proposes a transaction that overwrites `keys` keys, and applies it without advancing the clock.
+fn write(cluster: &mut Cluster, leader: u64, keys: u64) {
+    let puts = (0..keys).map(|key| RequestPut(put_request(&format!("key{key}"), "value")));
+    cluster.propose(leader, |request| request.txn = Some(txn(Vec::new(), puts)));
+    cluster.flush(leader);
+}
+
+/// Returns a single member that has begun to compact 10,000 rows, which takes about ten steps.
+fn compacting_member(is_physical: bool) -> (Cluster, u64) {
+    let (mut cluster, leader) = Cluster::with_leader(1);
+    (0..100).for_each(|_| write(&mut cluster, leader, 100));
+    cluster.start_compaction(leader, 101, is_physical);
+    cluster.flush(leader);
+    assert!(is_compacting(&cluster, leader));
+    (cluster, leader)
+}
+
+fn is_compacting(cluster: &Cluster, id: u64) -> bool {
+    cluster.nodes[&id].counts().is_compacting
+}
+
+#[test]
+fn small_writes_do_not_each_wait_for_a_compaction_step() {
+    let (mut cluster, leader) = compacting_member(false);
+    (0..100).for_each(|_| write(&mut cluster, leader, 1));
+    assert!(is_compacting(&cluster, leader));
+    cluster.run_until("the end of the compaction", |it| !is_compacting(it, leader));
+}
+
+#[test]
+fn compaction_outruns_large_writes() {
+    let (mut cluster, leader) = compacting_member(false);
+    (0..30).for_each(|_| write(&mut cluster, leader, 100));
+    assert!(!is_compacting(&cluster, leader));
+}
+
+#[test]
+fn physical_compaction_does_not_pause() {
+    let (mut cluster, leader) = compacting_member(true);
+    (0..20).for_each(|_| write(&mut cluster, leader, 1));
+    assert!(!is_compacting(&cluster, leader));
+}
