@@ -18,15 +18,11 @@ use quorate_proto::mvccpb::KeyValue;
 
 use super::budget::Budget;
 use super::damage::{DamageList, Verified};
-use super::stored_record::{Access, StoredRecord};
+use super::stored_record::{self, Access, StoredRecord};
 use super::{header, record};
 
 /// The protobuf tag of `RangeResponse.kvs`.
 const TAG_KVS: u8 = 0x12;
-
-/// Limits on the values that are requested from the disk together once a range meets a cold one.
-const PREFETCH_ROWS: usize = 256;
-const PREFETCH_BYTES: usize = 2 << 20;
 
 /// The `KeyValue` fields that a range response includes for each row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -163,7 +159,7 @@ impl Listing {
             if !may_block {
                 return Ok(None);
             }
-            self.prefetch();
+            stored_record::prefetch(self.rows.as_slice());
             cold.load(Access::Sequential)?;
         }
         Ok(self.rows.next())
@@ -173,19 +169,6 @@ impl Listing {
     fn next_value(&self) -> Option<&StoredRecord> {
         let next = self.rows.as_slice().first();
         next.filter(|_| self.projection == Projection::Record)
-    }
-
-    /// Lets the disk read the next values in parallel. Files are in revision order, not in key
-    /// order, so the kernel's read-ahead would load other values.
-    fn prefetch(&self) {
-        let mut bytes = 0;
-        for row in self.rows.as_slice().iter().take(PREFETCH_ROWS) {
-            row.file_value().inspect(|value| value.prefetch());
-            bytes += row.record_len();
-            if bytes >= PREFETCH_BYTES {
-                break;
-            }
-        }
     }
 
     /// Decodes the next rows into `kvs`, until `budget` is spent or no rows are left.

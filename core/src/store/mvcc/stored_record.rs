@@ -8,6 +8,7 @@
 //! - The *tail* is the encoding after the value, namely the lease field.
 //! - The *trailer* holds the tail's length, the whole record's CRC-32C and the value's file offset.
 
+use std::borrow::Borrow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -22,6 +23,10 @@ use crate::primitives::repair::{DamagedData, FileDamage, ValueId};
 /// Six bytes address 256 TiB, which is more than a process can map.
 const OFFSET_BYTES: usize = 6;
 const TRAILER_BYTES: usize = 1 + 4 + OFFSET_BYTES;
+
+/// Limits on the values that [`prefetch`] requests from the disk together.
+const PREFETCH_ROWS: usize = 256;
+const PREFETCH_BYTES: usize = 2 << 20;
 
 /// Whether a reader will also need the neighbors of a value, so that read-ahead pays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -255,7 +260,7 @@ impl<'a> FileValue<'a> {
     }
 
     /// Asks the kernel to read just this value, and does not wait for it.
-    pub(super) fn prefetch(&self) {
+    fn prefetch(&self) {
         self.file.content.prefetch(self.value);
     }
 
@@ -314,6 +319,20 @@ impl<'a> FileValue<'a> {
         };
         let key = Bytes::copy_from_slice(record::key(self.stub.head));
         Box::new(DamagedValue { id, key, damage })
+    }
+}
+
+/// Lets the disk read the values of the first `records` in parallel. They are scattered over the
+/// files, so the kernel's read-ahead would load other values.
+pub(super) fn prefetch(records: impl IntoIterator<Item: Borrow<StoredRecord>>) {
+    let mut bytes = 0;
+    for record in records.into_iter().take(PREFETCH_ROWS) {
+        let record = record.borrow();
+        record.file_value().inspect(FileValue::prefetch);
+        bytes += record.record_len();
+        if bytes >= PREFETCH_BYTES {
+            break;
+        }
     }
 }
 

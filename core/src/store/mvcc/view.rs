@@ -15,7 +15,7 @@ use super::listing::Listing;
 use super::offload::OffloadHandle;
 use super::range::{self, TotalCount};
 use super::state::{KeyRange, Shared, State};
-use super::stored_record::{Access, StoredRecord};
+use super::stored_record::{self, Access, StoredRecord};
 use super::usage::ValueUsage;
 use super::{HashKv, Row, hash};
 use crate::primitives::error::RequestError;
@@ -27,6 +27,9 @@ use crate::primitives::types::Revision;
 /// The maximum number of rows that a [`Pin`] reads under one acquisition of the store's lock.
 pub(super) const PIN_BATCH_ROWS: Size =
     Size::new("view pin batch rows", if SMALL_SIZES { 4 } else { 512 });
+
+/// The number of rows that [`View::prefetch_replaced`] examines.
+const LOOKAHEAD_ROWS: usize = 512;
 
 /// Rows of the history, and the (main, sub) revision after them.
 type PinnedBatch = (RowBatch, Option<(i64, i64)>);
@@ -103,6 +106,18 @@ impl View {
         let previous = || self.find_replaced((row.main, row.sub), Reach::Retained);
         row.record.load_in_background(Access::Sequential)
             || with_previous && previous().is_some_and(|it| it.load_in_background(Access::Random))
+    }
+
+    /// Asks the disk for the `prev_kv` values of the next events after `row`, so that a watch does
+    /// not wait for them one by one. `is_wanted` selects the rows that need such a value.
+    pub(crate) fn prefetch_replaced(
+        &self,
+        row: &StoredRow,
+        is_wanted: impl FnMut(&&StoredRow) -> bool,
+    ) {
+        let rows = self.stored_history((row.main, row.sub + 1), LOOKAHEAD_ROWS);
+        let replaced = |row: &StoredRow| self.find_replaced((row.main, row.sub), Reach::Retained);
+        stored_record::prefetch(rows.iter().filter(is_wanted).filter_map(replaced));
     }
 
     /// Reads the value of a row of this store.

@@ -315,7 +315,11 @@ impl Reader<'_> {
     }
 
     fn is_cold(&self, view: &View, row: &StoredRow) -> bool {
-        self.may_be_cold && view.load_in_background(row, self.source.prev_kv)
+        let is_cold = self.may_be_cold && view.load_in_background(row, self.source.prev_kv);
+        if is_cold && self.source.prev_kv {
+            view.prefetch_replaced(row, |next| self.source.wants(self.keys, next));
+        }
+        is_cold
     }
 
     /// Moves `rows`, which are all events of one revision, to `batch`. Returns `false`, and adds no

@@ -112,8 +112,13 @@ impl Hub {
         let mut matched = Vec::new();
         for row in rows {
             self.index.find(row.key(), &mut found);
-            let needs_prev_kv = || found.iter().any(|key| self.watchers[key].source.prev_kv);
-            if may_be_cold && !found.is_empty() && view.load_in_background(&row, needs_prev_kv()) {
+            let is_cold = || view.load_in_background(&row, self.needs_prev_kv(&found));
+            if may_be_cold && !found.is_empty() && is_cold() {
+                view.prefetch_replaced(&row, |next| {
+                    found.clear();
+                    self.index.find(next.key(), &mut found);
+                    self.needs_prev_kv(&found)
+                });
                 cold = Some((row.main, row.sub));
                 break;
             }
@@ -143,6 +148,10 @@ impl Hub {
             }
         }
         cold
+    }
+
+    fn needs_prev_kv(&self, watchers: &[WatcherKey]) -> bool {
+        watchers.iter().any(|key| self.watchers[key].source.prev_kv)
     }
 
     /// Adds `row` to the pending events of each watcher in `found` whose start revision and filters

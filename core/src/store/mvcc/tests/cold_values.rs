@@ -1,8 +1,8 @@
 //! Tests of file-backed values that are not in the page cache.
 
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
@@ -19,6 +19,8 @@ use crate::store::watch::{Hub, HubConfig};
 #[derive(Default)]
 struct Device {
     blocking_reads: AtomicUsize,
+    /// The first byte of each value that was prefetched.
+    prefetched: Mutex<Vec<u8>>,
 }
 
 impl Pager for Device {
@@ -45,6 +47,9 @@ fn store() -> (Store, Arc<Device>) {
     let mut bytes = Bytes::from_iter(history(&store).into_iter().flat_map(|it| it.key_value));
     let device = Arc::<Device>::default();
     let content = Content::from(bytes.clone()).with_pager(Arc::<Device>::clone(&device));
+    let prefetching = Arc::clone(&device);
+    let content =
+        content.with_prefetch(move |part| prefetching.prefetched.lock().unwrap().push(part[0]));
     let rows = history(&store).into_iter().map(|mut row| {
         row.key_value = bytes.split_to(row.key_value.len());
         Ok::<_, Infallible>(row)
@@ -113,7 +118,7 @@ fn applying_pauses_for_a_cold_value_only_if_it_needs_it() {
 }
 
 #[test]
-fn watches_wait_for_cold_values_without_blocking() {
+fn watches_wait_for_cold_values_without_blocking_and_prefetch_the_next() {
     for start_revision in [0, 1] {
         let (mut store, device) = store();
         let (view, now) = (store.view(), crate::primitives::types::Time(0));
@@ -125,6 +130,7 @@ fn watches_wait_for_cold_values_without_blocking() {
         let stream = hub.open(now);
         let create = pb::WatchCreateRequest {
             key: "c".into(),
+            range_end: "v".into(),
             prev_kv: true,
             start_revision,
             ..Default::default()
@@ -132,7 +138,9 @@ fn watches_wait_for_cold_values_without_blocking() {
         let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
         hub.handle(now, stream, pb::WatchRequest { request_union }, &view);
         assert!(hub.next(stream, &view).unwrap().response.created);
-        put(&mut store, "c", "new");
+        for key in ["c", "a", "u"] {
+            put(&mut store, key, "new");
+        }
         hub.advance(now, &view);
         assert_eq!(
             (
@@ -141,6 +149,8 @@ fn watches_wait_for_cold_values_without_blocking() {
             ),
             (None, now)
         );
+        let prefetched = device.prefetched.lock().unwrap();
+        assert!(prefetched.contains(&b'u') && !prefetched.contains(&b'a'));
         assert_eq!(device.blocking_reads.load(Ordering::Relaxed), 0);
     }
 }
