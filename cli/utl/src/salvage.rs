@@ -122,7 +122,7 @@ fn write_snapshot(
     target: &Path,
 ) -> Result<(), Box<dyn std::error::Error>> {
     let (mut file, mut digest) = (tempfile::NamedTempFile::new_in(parent)?, Sha256::new());
-    job.stream(&job.stream_header()?, |bytes| {
+    job.stream(&job.stream_header(drop)?, |bytes| {
         digest.update(bytes);
         file.write_all(bytes)
             .map_err(|error| disk_error("write", "a temporary file", &error))

@@ -216,7 +216,7 @@ pub(crate) fn read_database(options: &Options<'_>) -> Result<Bytes, Failure> {
 
 fn encode(state: &Replay) -> Result<Bytes, Box<dyn std::error::Error>> {
     let (job, mut file) = (state.checkpoint(), tempfile::tempfile()?);
-    job.stream(&job.stream_header()?, |bytes| {
+    job.stream(&job.stream_header(drop)?, |bytes| {
         let written = file.write_all(bytes);
         written.map_err(|error| disk_error("write", "a temporary file", &error))
     })?;

@@ -23,7 +23,7 @@ fn backup(cluster: &mut Cluster) -> SharedJob {
 
 /// Streams the whole snapshot into a buffer.
 fn stream_to_bytes(job: &SharedJob) -> Bytes {
-    let header = job.stream_header().unwrap();
+    let header = job.stream_header(drop).unwrap();
     let mut snapshot = Vec::new();
     let sent = job.stream(&header, |bytes| {
         snapshot.extend_from_slice(bytes);

@@ -10,17 +10,20 @@ use quorate_core::machine::replica::{CacheBudget, Offloader};
 
 use crate::host::priority::ThreadPriority;
 use crate::host::{SharedDisk, Worker};
-use crate::state::ServerState;
+use crate::state::{ServerState, Throttle};
 
 /// How often to look for new WAL segments and checkpoints.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The pause between steps while the cache grows. It bounds how far writes overshoot the budget.
 const GROWTH_INTERVAL: Duration = Duration::from_millis(25);
+/// The typical size of the values that one step moves.
+const STEP_BYTES: u64 = 128 << 10;
 
 /// The state of the eviction thread. Only a timer drives it, so its input queue stays empty.
 #[derive(Debug)]
 pub(crate) struct EvictionWorker<D> {
     offloader: Offloader<D>,
+    throttle: Throttle,
     state: Arc<ServerState>,
     /// `--value-cache-bytes`, if set.
     configured_bytes: Option<usize>,
@@ -46,6 +49,7 @@ impl<D: SharedDisk> EvictionWorker<D> {
         let now = Instant::now();
         Self {
             offloader,
+            throttle: Throttle::new(Arc::clone(&state)),
             state,
             configured_bytes,
             cached_bytes: 0,
@@ -90,6 +94,8 @@ impl<D: SharedDisk> Worker for EvictionWorker<D> {
                 before if before == cached_bytes => self.next_poll,
                 _ => Instant::now() + GROWTH_INTERVAL,
             };
+        } else if let Some(pause) = self.throttle.pause_after(STEP_BYTES) {
+            self.next_step = Instant::now() + pause;
         }
     }
 

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use quorate_core::primitives::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
 use quorate_net::rt::tunable;
 
+use crate::state::{ServerState, Throttle};
 use crate::telemetry::metrics::Metrics;
 
 /// The number of bytes to write between two syncs. A typical device needs at most a few
@@ -27,8 +28,8 @@ fn step_bytes() -> u64 {
 #[derive(Clone, Debug)]
 pub(crate) struct IncrementalSyncDisk<D> {
     disk: D,
-    /// The metrics in which the duration of each sync is recorded, or `None` to record nothing.
-    metrics: Option<Arc<Metrics>>,
+    /// The member, if the files are its checkpoints.
+    member: Option<Arc<ServerState>>,
     /// A flag that cancels writing to any file on this disk. This disk wrapper syncs a file
     /// periodically while the file is being written. Once the flag is set, the next write that is
     /// due for such a sync fails instead.
@@ -58,24 +59,24 @@ pub(crate) struct IncrementalSyncFile<F> {
     path: String,
     cancel: CancelFlag,
     metrics: Option<Arc<Metrics>>,
+    throttle: Option<Throttle>,
 }
 
 impl<D> IncrementalSyncDisk<D> {
     pub(crate) fn new(disk: D) -> Self {
         Self {
             disk,
-            metrics: None,
+            member: None,
             cancel: CancelFlag::default(),
         }
     }
 
-    /// Wraps a disk for writing checkpoints. The wrapper reports the duration of each fsync in
-    /// etcd's metric for backend commit duration. Checkpoints are written in small pieces with an
-    /// fsync after each, which makes each fsync the closest equivalent of a bbolt commit.
-    pub(crate) fn with_metrics(disk: D, metrics: Arc<Metrics>) -> Self {
-        let metrics = Some(metrics);
+    /// Wraps a disk for writing checkpoints, which give way to the member's writes. The wrapper
+    /// reports the duration of each fsync in etcd's metric for backend commit duration, because such
+    /// an fsync is the closest equivalent of a bbolt commit.
+    pub(crate) fn for_checkpoints(disk: D, member: Arc<ServerState>) -> Self {
         Self {
-            metrics,
+            member: Some(member),
             ..Self::new(disk)
         }
     }
@@ -86,7 +87,8 @@ impl<D> IncrementalSyncDisk<D> {
             unsynced_bytes: 0,
             path: path.to_owned(),
             cancel: self.cancel.clone(),
-            metrics: self.metrics.clone(),
+            metrics: self.member.as_ref().map(|it| Arc::clone(&it.metrics)),
+            throttle: self.member.clone().map(Throttle::new),
         }
     }
 }
@@ -113,6 +115,9 @@ impl<F: DiskFile> IncrementalSyncFile<F> {
                 });
             }
             self.sync()?;
+        }
+        if let Some(throttle) = &mut self.throttle {
+            throttle.wait_after(bytes);
         }
         Ok(())
     }

@@ -397,7 +397,7 @@ impl Driver {
         space.measure();
         let metrics = Arc::clone(&state.metrics);
         let checkpointer = checkpointer::Checkpointer {
-            disk: IncrementalSyncDisk::with_metrics(disk.clone(), Arc::clone(&metrics)),
+            disk: IncrementalSyncDisk::for_checkpoints(disk.clone(), Arc::clone(&state)),
             inbox: Arc::clone(&inbox),
             state,
             transport,

@@ -10,6 +10,7 @@ mod holdings;
 mod limits;
 pub(crate) mod prefix_quotas;
 mod settings;
+mod throttle;
 #[cfg(madsim)]
 mod usage;
 mod watch_counts;
@@ -39,6 +40,7 @@ pub(crate) use self::limits::Limits;
 pub(crate) use self::limits::io_thread_count;
 use self::prefix_quotas::PrefixQuotas;
 pub(crate) use self::settings::SharedSettings;
+pub(crate) use self::throttle::Throttle;
 pub(crate) use self::watch_counts::WatchCounts;
 pub(crate) use self::watch_counts::WatchGauges;
 use crate::admission::Gates;
@@ -234,13 +236,17 @@ impl ServerState {
         self.size_bytes.load(Ordering::Acquire)
     }
 
+    /// Returns whether the quota, the disk or the memory is too full to put off a compaction.
+    fn is_short_of_room(&self) -> bool {
+        let (size, room) = (self.size_bytes(), self.vitals.space.status().room_bytes);
+        !fits_quota(size, size / 3, self.limits.quota_bytes)
+            || room.is_some_and(|it| it < size / 8)
+            || self.vitals.memory.is_nearly_full()
+    }
+
     /// Returns the revision up to which a compaction must not wait for unsent watch events.
     pub(crate) fn needed_history(&self) -> i64 {
-        let (size, room) = (self.size_bytes(), self.vitals.space.status().room_bytes);
-        let is_short = !fits_quota(size, size / 3, self.limits.quota_bytes)
-            || room.is_some_and(|it| it < size / 8)
-            || self.vitals.memory.is_nearly_full();
-        match is_short {
+        match self.is_short_of_room() {
             true => i64::MAX,
             false => self.overdue_compaction.load(Ordering::Relaxed),
         }

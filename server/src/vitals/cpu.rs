@@ -19,7 +19,7 @@ pub(crate) struct CpuWaits(Mutex<Vec<WatchedThread>>);
 #[derive(Debug)]
 struct WatchedThread {
     name: &'static str,
-    schedstat: File,
+    statistics: ThreadStatistics,
     last: Usage,
     /// The thread's run time and wait time in each second of the last minute.
     samples: VecDeque<Usage>,
@@ -58,7 +58,7 @@ impl Usage {
         })
     }
 
-    fn since(self, earlier: Self) -> Self {
+    pub(crate) fn since(self, earlier: Self) -> Self {
         Self {
             ran: self.ran.saturating_sub(earlier.ran),
             waited: self.waited.saturating_sub(earlier.waited),
@@ -77,13 +77,13 @@ impl CpuWaits {
     /// Starts measuring how long the calling thread waits for a CPU, and reports the result under
     /// `name`. Does nothing under madsim, or if the kernel provides no scheduler statistics.
     pub(crate) fn watch(&self, name: &'static str) {
-        let Ok(schedstat) = crate::host::platform::open_proc("/proc/thread-self/schedstat") else {
+        let Some(statistics) = ThreadStatistics::open() else {
             return;
         };
-        let last = read(&schedstat).unwrap_or_default();
+        let last = statistics.read().unwrap_or_default();
         lock(&self.0).push(WatchedThread {
             name,
-            schedstat,
+            statistics,
             last,
             samples: VecDeque::new(),
         });
@@ -110,7 +110,7 @@ impl CpuWaits {
         let threads = lock(&self.0);
         threads
             .iter()
-            .map(|thread| (thread.name, read(&thread.schedstat).unwrap_or(thread.last)))
+            .map(|thread| (thread.name, thread.statistics.read().unwrap_or(thread.last)))
             .collect()
     }
 
@@ -118,7 +118,7 @@ impl CpuWaits {
     pub(super) fn sample(&self) {
         for thread in lock(&self.0).iter_mut() {
             // The read fails once the thread has exited.
-            let now = read(&thread.schedstat).unwrap_or(thread.last);
+            let now = thread.statistics.read().unwrap_or(thread.last);
             if thread.samples.len() == SAMPLES_PER_MINUTE {
                 thread.samples.pop_front();
             }
@@ -128,10 +128,22 @@ impl CpuWaits {
     }
 }
 
-fn read(schedstat: &File) -> Option<Usage> {
-    let mut text = [0; 96];
-    let length = schedstat.read_at(&mut text, 0).ok()?;
-    Usage::parse(std::str::from_utf8(&text[..length]).ok()?)
+/// The `schedstat` file of one thread.
+#[derive(Debug)]
+pub(crate) struct ThreadStatistics(File);
+
+impl ThreadStatistics {
+    /// Opens the statistics of the calling thread.
+    pub(crate) fn open() -> Option<Self> {
+        let file = crate::host::platform::open_proc("/proc/thread-self/schedstat");
+        file.ok().map(Self)
+    }
+
+    pub(crate) fn read(&self) -> Option<Usage> {
+        let mut text = [0; 96];
+        let length = self.0.read_at(&mut text, 0).ok()?;
+        Usage::parse(std::str::from_utf8(&text[..length]).ok()?)
+    }
 }
 
 #[cfg(test)]

@@ -62,8 +62,15 @@ pub struct StreamHeader {
 impl Job {
     /// Computes the snapshot's size, hash and bbolt meta pages, by encoding the whole snapshot and
     /// discarding the output. Call this before [`Job::stream`], which needs the result.
-    pub fn stream_header(&self) -> Result<StreamHeader, CheckpointError> {
-        let sink = StreamSink::new(|_: &[u8]| Ok(()));
+    /// `on_encoded` gets the size of each discarded chunk.
+    pub fn stream_header(
+        &self,
+        mut on_encoded: impl FnMut(u64),
+    ) -> Result<StreamHeader, CheckpointError> {
+        let sink = StreamSink::new(|bytes: &[u8]| {
+            on_encoded(bytes.len() as u64);
+            Ok(())
+        });
         let (sink, written) = self.write_database(sink)?;
         Ok(StreamHeader {
             bytes: written.bytes,

@@ -27,7 +27,7 @@ use crate::event_loop::EventLoop;
 use crate::host;
 use crate::services::pipeline::leader_watch::ResponseStream;
 use crate::services::pipeline::{OrStatus as _, large, mismatch};
-use crate::state::is_v38_client;
+use crate::state::{Throttle, is_v38_client};
 use crate::telemetry::metrics::Metrics;
 use crate::vitals::Spool;
 
@@ -120,8 +120,9 @@ pub(crate) async fn start_snapshot(event_loop: &EventLoop) -> Result<StreamedSna
         pacing,
         Arc::clone(&state.metrics),
     );
+    let mut throttle = Throttle::new(Arc::clone(state));
     let started = host::start_background("backup", move || {
-        writer.run();
+        writer.run(|bytes| throttle.wait_after(bytes));
         drop(permit);
     });
     started.map_err(snapshot_error)?;

@@ -217,8 +217,9 @@ pub(super) fn snapshot_channel(
 
 impl SnapshotWriter {
     /// Generates the whole snapshot, blocking the thread. Stops early if the receiver is dropped.
-    pub(super) fn run(mut self) {
-        let result = self.write();
+    /// `on_encoded` gets the size of each chunk of both passes, and may block.
+    pub(super) fn run(mut self, on_encoded: impl FnMut(u64)) {
+        let result = self.write(on_encoded);
         // While `self.job` exists, compaction cannot remove the revisions that the snapshot reads.
         // Unblock compaction before the client learns that the snapshot is complete.
         drop(self.job);
@@ -235,13 +236,14 @@ impl SnapshotWriter {
         }
     }
 
-    fn write(&mut self) -> Result<[u8; 32], CheckpointError> {
+    fn write(&mut self, mut on_encoded: impl FnMut(u64)) -> Result<[u8; 32], CheckpointError> {
         let send = |chunk| self.chunks.send(chunk).map_err(|_| disconnected());
-        let header = self.job.stream_header()?;
+        let header = self.job.stream_header(&mut on_encoded)?;
         send(SnapshotChunk::Length(header.bytes))?;
         let (mut digest, mut remaining) = (Sha256::new(), header.bytes);
         self.job.stream(&header, |bytes| {
             digest.update(bytes);
+            on_encoded(bytes.len() as u64);
             if self.spill.file.is_none() && self.pacing.reserve(&self.backpressure, remaining)? {
                 remaining -= bytes.len() as u64;
                 return send(SnapshotChunk::Data(Bytes::copy_from_slice(bytes)));
@@ -390,7 +392,7 @@ mod tests {
         let (writer, receiver) = snapshot_channel(job(store), spill, pacing, Arc::clone(&metrics));
         Fixture {
             receiver,
-            writer: thread::spawn(move || writer.run()),
+            writer: thread::spawn(move || writer.run(drop)),
             metrics,
             directory,
         }
@@ -489,7 +491,7 @@ mod tests {
         let pacing = Pacing::new(store.view(), without_room(), Duration::ZERO);
         let path = "/nonexistent/spill".into();
         let (writer, mut receiver) = snapshot_channel(job(&store), path, pacing, metrics);
-        let writer = thread::spawn(move || writer.run());
+        let writer = thread::spawn(move || writer.run(drop));
         while receiver.backpressure.lock().queued_chunks < QUEUED_CHUNKS_MAX {
             thread::yield_now();
         }
@@ -503,7 +505,7 @@ mod tests {
         let (path, vitals) = ("/nonexistent/spill".into(), without_room());
         let pacing = Pacing::new(store.view(), Arc::clone(&vitals), NEVER);
         let (writer, mut receiver) = snapshot_channel(job(&store), path, pacing, metrics);
-        let writer = thread::spawn(move || writer.run());
+        let writer = thread::spawn(move || writer.run(drop));
         while !writer.is_finished() {
             vitals
                 .space

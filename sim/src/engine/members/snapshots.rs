@@ -204,7 +204,7 @@ impl World {
         self.cx.count("backup started");
         let download_ns = self.workload.backup_stream.with_tail(DOWNLOAD_NS);
         let event = ProcessEvent::Backup(Box::new(Download {
-            header: job.stream_header(),
+            header: job.stream_header(drop),
             job,
             compacted: compact_revision(&self.cx, member),
         }));
@@ -319,7 +319,7 @@ fn snapshot_index(message: &Message) -> Index {
 /// Encodes the state captured in `job` as a snapshot. Returns the encoded bytes, and the size that
 /// `stream_header` computed for the snapshot in advance.
 pub(crate) fn stream_snapshot(job: &SharedJob) -> Result<(Bytes, u64), CheckpointError> {
-    stream_body(job, &job.stream_header()?)
+    stream_body(job, &job.stream_header(drop)?)
 }
 
 fn stream_body(job: &SharedJob, header: &StreamHeader) -> Result<(Bytes, u64), CheckpointError> {

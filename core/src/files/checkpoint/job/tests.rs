@@ -158,7 +158,7 @@ fn data_hash_equals_the_hash_of_the_encoded_file() {
         ..contents(10)
     };
     let job = Job::new(contents, &store.view());
-    assert_eq!(job.data_hash(), job.stream_header().map(|it| it.hash));
+    assert_eq!(job.data_hash(), job.stream_header(drop).map(|it| it.hash));
 }
 
 #[test]
