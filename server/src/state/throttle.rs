@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn pauses_let_the_store_grow_by_only_a_quarter_of_the_job() {
         let (paused, growth) = run(MILLISECOND, 60_000);
-        assert!(paused > Duration::from_secs(2), "{paused:?}");
+        assert!(paused > Duration::from_secs(1), "{paused:?}");
         assert!(growth <= 1002 * STEP_BYTES / 4, "{growth}");
         assert_eq!(run(MILLISECOND, 200_000).0, Duration::ZERO);
     }

@@ -119,10 +119,11 @@ impl Upkeep {
 
     pub(super) fn run_compaction_step(&mut self, cx: &mut Context) {
         let store = &mut cx.state.store;
+        let (rows_max, rows_written) = (COMPACT_ROWS_PER_FLUSH.get(), store.rows_written());
         if !store.is_compacting() {
+            self.rows_written = rows_written;
             return;
         }
-        let (rows_max, rows_written) = (COMPACT_ROWS_PER_FLUSH.get(), store.rows_written());
         let new_rows = rows_written.abs_diff(self.rows_written);
         let is_outrun = new_rows * VISITS_PER_WRITTEN_ROW >= rows_max as u64;
         let is_awaited = !self.compactions.is_empty();
