@@ -9,6 +9,7 @@
 //! No thread runs below the process's priority or yields its CPU. The kernel compares nice values
 //! across the whole host, so other processes would starve a thread with a lower priority. Even a
 //! starved background thread can delay clients, for example while it holds the store's lock.
+//! Long jobs pause between their steps instead; see `state::Throttle`.
 //!
 //! If the process was started with a nice value other than 0, all threads keep that value,
 //! including the critical ones.

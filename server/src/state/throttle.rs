@@ -18,6 +18,9 @@ const STEP_BYTES: u64 = 1 << 20;
 /// times as long as the step has run, so a job keeps about a tenth of a core.
 const PAUSE_FACTOR: u32 = 8;
 const PAUSE_MAX: Duration = Duration::from_millis(50);
+/// A pause is at most this long for each write since the previous one. A member with few writes gains
+/// little from pauses, because other processes are then what it competes with.
+const PAUSE_PER_WRITE: Duration = Duration::from_micros(500);
 
 /// A job pauses only while it is this many times as fast as the store grows. Until it ends, it holds
 /// back compactions and WAL purges, so its pauses cost at most this fraction of its size in space.
@@ -95,10 +98,11 @@ impl Policy {
         let owed = self.arrears_bytes + growth * LEAD_FACTOR;
         self.arrears_bytes = owed.saturating_sub(done_bytes).min(ARREARS_BYTES_MAX);
         let Usage { ran, waited } = now.usage.since(last.usage);
-        let pause = (waited.min(ran) * PAUSE_FACTOR).min(PAUSE_MAX);
-        let has_writes = now.revision != last.revision;
+        let writes = u32::try_from(now.revision.0 - last.revision.0).unwrap_or(0);
+        let pause_max = PAUSE_MAX.min(PAUSE_PER_WRITE * writes);
+        let pause = pause_max.min(waited.min(ran) * PAUSE_FACTOR);
         let can_wait = self.arrears_bytes == 0 && !now.is_short_of_room;
-        (has_writes && can_wait && !pause.is_zero()).then_some(pause)
+        (can_wait && !pause.is_zero()).then_some(pause)
     }
 }
 
@@ -109,7 +113,7 @@ mod tests {
     const MILLISECOND: Duration = Duration::from_millis(1);
 
     /// Runs 1,000 steps that each run for a millisecond and wait for `waited`. The store grows by
-    /// `bytes_per_millisecond`. Returns the total of the pauses, and the growth of the store.
+    /// `bytes_per_millisecond`, in writes of 100 bytes. Returns the total pause and growth.
     fn run(waited: Duration, bytes_per_millisecond: u64) -> (Duration, u64) {
         let (mut policy, mut sample) = (Policy::default(), Sample::default());
         let (mut paused, mut pause) = (Duration::ZERO, Duration::ZERO);
@@ -119,7 +123,7 @@ mod tests {
             sample.usage.ran += MILLISECOND;
             sample.usage.waited += waited;
             sample.store_bytes += bytes_per_millisecond * elapsed.as_micros() as u64 / 1000;
-            sample.revision.0 += i64::from(bytes_per_millisecond > 0);
+            sample.revision = Revision(sample.store_bytes.cast_signed() / 100);
             pause = policy.pause_after(STEP_BYTES, sample).unwrap_or_default();
             paused += pause;
         }
@@ -130,6 +134,12 @@ mod tests {
     fn job_runs_at_full_speed_with_a_free_core_or_without_writes() {
         assert_eq!(run(Duration::ZERO, 1000).0, Duration::ZERO);
         assert_eq!(run(MILLISECOND, 0).0, Duration::ZERO);
+    }
+
+    #[test]
+    fn two_hundred_writes_per_second_hardly_slow_the_job() {
+        let (paused, _) = run(MILLISECOND, 20);
+        assert!(paused < Duration::from_millis(250), "{paused:?}");
     }
 
     #[test]
