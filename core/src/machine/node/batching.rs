@@ -25,12 +25,8 @@ const PEAK_LIFETIME: Duration = Duration::from_millis(100);
 /// sequential clients would otherwise wait at every request for as long as another's burst counts.
 const SMALL_BATCHES_MAX: u32 = 3;
 
-/// An incomplete batch is released after this time for each request of the recent peak, within the
-/// limits below. The busier a member is, the more it gains from fewer rounds.
-const DELAY_PER_REQUEST: Duration = Duration::from_micros(50);
-/// The server's timers add another millisecond.
-const BATCH_DELAY_MIN: Duration = Duration::from_millis(1);
-const BATCH_DELAY_MAX: Duration = Duration::from_millis(3);
+/// The time after which an incomplete batch is released. The server's timers add another millisecond.
+const BATCH_DELAY_MAX: Duration = Duration::from_millis(1);
 
 /// Holds requests back from the Raft node until they form a large enough batch.
 #[derive(Debug)]
@@ -131,7 +127,7 @@ impl ProposalBatcher {
             let open = in_flight + self.held.len();
             self.record_peak(now, open);
             if open > 1 && self.held.len() < self.batch_size() {
-                self.due = self.due.min(now.after(self.batch_delay()));
+                self.due = self.due.min(now.after(BATCH_DELAY_MAX));
                 return;
             }
         }
@@ -152,11 +148,6 @@ impl ProposalBatcher {
         if open >= self.peak_min {
             self.busy_until = now.after(PEAK_LIFETIME);
         }
-    }
-
-    fn batch_delay(&self) -> Duration {
-        let peak = u32::try_from(self.peak).unwrap_or(u32::MAX);
-        (DELAY_PER_REQUEST * peak).clamp(BATCH_DELAY_MIN, BATCH_DELAY_MAX)
     }
 
     fn batch_size(&self) -> usize {
@@ -274,17 +265,6 @@ mod tests {
         assert!(released(&mut batcher, Time(due.0 - 1), 1, requests(1..2)).is_empty());
         assert_eq!(batcher.deadline(), due);
         assert_eq!(released(&mut batcher, due, 1, Vec::new()), [0, 1]);
-    }
-
-    #[test]
-    fn delay_grows_with_the_peak() {
-        for (peak, micros) in [(PEAK_MIN, 1000), (40, 2000), (10_000, 3000)] {
-            let mut batcher = ProposalBatcher::default();
-            batcher.batch(Time(0), peak, &mut Vec::new());
-            assert!(released(&mut batcher, Time(0), 1, requests(0..1)).is_empty());
-            let due = Time(0).after(Duration::from_micros(micros));
-            assert_eq!(batcher.deadline(), due, "{peak}");
-        }
     }
 
     #[test]
