@@ -1,8 +1,8 @@
 //! Tests of file-backed values that are not in the page cache.
 
 use std::convert::Infallible;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
@@ -19,8 +19,8 @@ use crate::store::watch::{Hub, HubConfig};
 #[derive(Default)]
 struct Device {
     blocking_reads: AtomicUsize,
-    /// The first byte of each value that was prefetched.
-    prefetched: Mutex<Vec<u8>>,
+    /// Whether a value was prefetched, by its first letter.
+    prefetched: [AtomicBool; 26],
 }
 
 impl Pager for Device {
@@ -48,8 +48,9 @@ fn store() -> (Store, Arc<Device>) {
     let device = Arc::<Device>::default();
     let content = Content::from(bytes.clone()).with_pager(Arc::<Device>::clone(&device));
     let prefetching = Arc::clone(&device);
-    let content =
-        content.with_prefetch(move |part| prefetching.prefetched.lock().unwrap().push(part[0]));
+    let content = content.with_prefetch(move |part| {
+        prefetching.prefetched[usize::from(part[0] - b'a')].store(true, Ordering::Relaxed);
+    });
     let rows = history(&store).into_iter().map(|mut row| {
         row.key_value = bytes.split_to(row.key_value.len());
         Ok::<_, Infallible>(row)
@@ -149,8 +150,9 @@ fn watches_wait_for_cold_values_without_blocking_and_prefetch_the_next() {
             ),
             (None, now)
         );
-        let prefetched = device.prefetched.lock().unwrap();
-        assert!(prefetched.contains(&b'u') && !prefetched.contains(&b'a'));
+        let is_prefetched =
+            |letter: u8| device.prefetched[usize::from(letter - b'a')].load(Ordering::Relaxed);
+        assert_eq!([b'a', b'u'].map(is_prefetched), [false, true]);
         assert_eq!(device.blocking_reads.load(Ordering::Relaxed), 0);
     }
 }
