@@ -448,7 +448,8 @@ impl Node {
         self.release_replayed_files();
 
         self.enter(Phase::Compaction);
-        self.upkeep.run_compaction_step(&mut self.cx);
+        self.upkeep
+            .run_compaction_step(&mut self.cx, self.space.status.room_bytes);
 
         // Shortages come before checkpoints, because they decide whether one may or must start.
         self.enter(Phase::Background);

@@ -14,6 +14,7 @@ use crate::primitives::types::{Revision, Ticket, Time};
 use crate::protocol::consensus::Proposal;
 use crate::protocol::interface::Response;
 use crate::state::apply::v2;
+use crate::store::request::fits_quota;
 
 /// How long the node waits for one of its own proposals to take effect before it retries the
 /// proposal.
@@ -27,7 +28,8 @@ const COMPACT_ROWS_PER_FLUSH: Size = Size::new("upkeep compact rows per flush", 
 /// so other threads can run during the other half.
 const COMPACT_INTERVAL: Duration = Duration::from_millis(2);
 /// The pause after a compaction step while writes arrive. All members compact at the same time, so a
-/// step after every batch of writes would slow down the whole cluster.
+/// step after every batch of writes would slow down the whole cluster. There is no pause if a
+/// request waits for the compaction, or if the data cannot grow by another third.
 const COMPACT_PAUSE: Duration = Duration::from_millis(15);
 /// A pause ends early enough for compaction to visit this many rows for each row that is written. It
 /// visits a row up to three times, so it always outruns the writes.
@@ -117,7 +119,8 @@ impl Upkeep {
         self.compactions.push_back((revision, ticket, response));
     }
 
-    pub(super) fn run_compaction_step(&mut self, cx: &mut Context) {
+    /// `room_bytes` is how much the data can grow before the disk is full, if that is known.
+    pub(super) fn run_compaction_step(&mut self, cx: &mut Context, room_bytes: Option<u64>) {
         let store = &mut cx.state.store;
         let (rows_max, rows_written) = (COMPACT_ROWS_PER_FLUSH.get(), store.rows_written());
         if !store.is_compacting() {
@@ -126,13 +129,16 @@ impl Upkeep {
         }
         let new_rows = rows_written.abs_diff(self.rows_written);
         let is_outrun = new_rows * VISITS_PER_WRITTEN_ROW >= rows_max as u64;
-        let is_awaited = !self.compactions.is_empty();
-        if cx.now < self.pause_ends && !is_outrun && !is_awaited {
+        let size = store.size_bytes();
+        let is_short = !fits_quota(size, size / 3, cx.config.quota_bytes)
+            || room_bytes.is_some_and(|it| it < size / 3);
+        let is_urgent = is_short || !self.compactions.is_empty();
+        if cx.now < self.pause_ends && !is_outrun && !is_urgent {
             return;
         }
         store.compact_step(rows_max);
         self.rows_written = rows_written;
-        self.pause_ends = match new_rows > 0 && !is_awaited && store.is_compacting() {
+        self.pause_ends = match new_rows > 0 && !is_urgent && store.is_compacting() {
             true => cx.now.after(COMPACT_PAUSE),
             false => cx.now,
         };
