@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_core::machine::node::Counts;
-use quorate_core::primitives::types::LeaseId;
-use quorate_core::protocol::interface::Request;
+use quorate_core::primitives::types::{LeaseId, Ticket};
+use quorate_core::protocol::interface::{Input, Request};
 use quorate_core::store::mvcc;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request::RequestPut;
@@ -98,4 +98,20 @@ fn apply_latency_is_reported_only_with_a_stopwatch() {
     assert_eq!(applied.len(), 1);
     assert_eq!((applied[0].operation, applied[0].succeeded), ("Put", true));
     assert!(applied[0].took >= Duration::from_millis(1));
+}
+
+#[test]
+fn checkpoint_is_awaited_from_its_request_until_its_reply() {
+    let mut cluster = Cluster::new(1);
+    cluster.put(1, "a", "1").unwrap();
+    let is_awaited = |cluster: &Cluster| cluster.nodes[&1].counts().is_checkpoint_awaited;
+    assert!(!is_awaited(&cluster));
+    let (ticket, request) = (Ticket(u64::MAX), Request::Checkpoint);
+    cluster.handle(1, Input::Request { ticket, request });
+    assert!(is_awaited(&cluster));
+    let mut outputs = Vec::new();
+    cluster.node(1).flush(&mut outputs);
+    assert!(is_awaited(&cluster));
+    outputs.into_iter().for_each(|it| cluster.execute(1, it));
+    cluster.run_until("the checkpoint", |it| !is_awaited(it));
 }

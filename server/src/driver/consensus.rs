@@ -197,6 +197,8 @@ impl Consensus {
         };
         let compacted_size = &self.state.compacted_size_bytes;
         compacted_size.store(size, Ordering::Release);
+        let is_awaited = &self.state.is_checkpoint_awaited;
+        is_awaited.store(counts.is_checkpoint_awaited, Ordering::Relaxed);
         self.state.metrics.checks.leases.set(counts.leases as i64);
         self.heartbeats.after_step(now, counts.heartbeats_late);
         if let Some(took) = self.state.metrics.work.publish(counts) {

@@ -114,6 +114,8 @@ pub(crate) struct ServerState {
     size_bytes: AtomicU64,
     /// The database size, or zero while a compaction may still reduce it.
     pub(crate) compacted_size_bytes: AtomicU64,
+    /// Whether a request, the shutdown or a follower waits for a checkpoint.
+    pub(crate) is_checkpoint_awaited: AtomicBool,
     /// Whether the store can serve a linearizable read at once, as in a cluster of one member.
     pub(crate) skips_read_index: AtomicBool,
     /// The watch gauges of each event loop.
@@ -171,6 +173,7 @@ impl ServerState {
             learner: AtomicBool::new(false),
             size_bytes: AtomicU64::new(0),
             compacted_size_bytes: AtomicU64::new(0),
+            is_checkpoint_awaited: AtomicBool::new(false),
             skips_read_index: AtomicBool::new(false),
             watches: Mutex::default(),
         };

@@ -4,6 +4,7 @@
 //! would let other processes starve the job (see `host::priority`), so the job pauses instead.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_core::primitives::types::Revision;
@@ -69,7 +70,8 @@ impl Throttle {
             usage: self.statistics.as_ref()?.read()?,
             revision: self.state.view.revision(),
             store_bytes: self.state.size_bytes(),
-            is_short_of_room: self.state.is_short_of_room(),
+            is_urgent: self.state.is_short_of_room()
+                || self.state.is_checkpoint_awaited.load(Ordering::Relaxed),
         };
         self.policy.pause_after(done_bytes, sample)
     }
@@ -81,7 +83,8 @@ struct Sample {
     usage: Usage,
     revision: Revision,
     store_bytes: u64,
-    is_short_of_room: bool,
+    /// Whether the member is short of room, or somebody waits for a checkpoint.
+    is_urgent: bool,
 }
 
 #[derive(Debug, Default)]
@@ -101,7 +104,7 @@ impl Policy {
         let writes = u32::try_from(now.revision.0 - last.revision.0).unwrap_or(0);
         let pause_max = PAUSE_MAX.min(PAUSE_PER_WRITE * writes);
         let pause = pause_max.min(waited.min(ran) * PAUSE_FACTOR);
-        let can_wait = self.arrears_bytes == 0 && !now.is_short_of_room;
+        let can_wait = self.arrears_bytes == 0 && !now.is_urgent;
         (can_wait && !pause.is_zero()).then_some(pause)
     }
 }
@@ -143,8 +146,8 @@ mod tests {
     }
 
     #[test]
-    fn job_does_not_pause_while_the_member_is_short_of_room() {
-        for is_short_of_room in [false, true] {
+    fn urgent_job_does_not_pause() {
+        for is_urgent in [false, true] {
             let mut policy = Policy::default();
             policy.pause_after(STEP_BYTES, Sample::default());
             let (ran, waited) = (MILLISECOND, MILLISECOND);
@@ -152,10 +155,10 @@ mod tests {
                 usage: Usage { ran, waited },
                 revision: Revision(1),
                 store_bytes: 0,
-                is_short_of_room,
+                is_urgent,
             };
             let pause = policy.pause_after(STEP_BYTES, sample);
-            assert_eq!(pause.is_none(), is_short_of_room);
+            assert_eq!(pause.is_none(), is_urgent);
         }
     }
 

@@ -252,6 +252,11 @@ impl Checkpoints {
         self.in_flight.as_ref().map(|record| record.index)
     }
 
+    /// Returns whether a request or a follower waits for the current checkpoint or the next.
+    pub(super) fn is_awaited(&self, cx: &Context) -> bool {
+        !self.waiting.is_empty() || !self.serving.is_empty() || cx.consensus.wants_checkpoint()
+    }
+
     pub(super) fn request_checkpoint(&mut self, ticket: Ticket) {
         self.waiting.push(ticket);
     }

@@ -17,7 +17,7 @@ use crate::store::mvcc;
 pub const LEASE_TTL_BOUNDS: usize = 24;
 
 /// A node's counters since startup. They never decrease, except for the gauges
-/// [`Counts::leases`] and [`Counts::is_compacting`].
+/// [`Counts::leases`], [`Counts::is_compacting`] and [`Counts::is_checkpoint_awaited`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// The store's counters.
@@ -44,6 +44,8 @@ pub struct Counts {
     pub compactions: u64,
     /// Whether a compaction is in progress.
     pub is_compacting: bool,
+    /// Whether a request or a follower waits for a checkpoint.
+    pub is_checkpoint_awaited: bool,
 }
 
 #[derive(Debug, Default)]

@@ -160,6 +160,7 @@ impl Node {
             store: self.cx.state.store.counts(),
             leases: self.cx.state.lessor.len() as u64,
             is_compacting: self.cx.state.store.is_compacting(),
+            is_checkpoint_awaited: self.checkpoints.is_awaited(&self.cx),
             ..self.cx.metrics.counts
         }
     }
