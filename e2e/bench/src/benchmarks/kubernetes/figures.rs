@@ -14,6 +14,8 @@ pub(super) struct Outcome {
     pub(super) failure: Option<String>,
     /// The reason why the trial ended early.
     pub(super) interruption: Option<String>,
+    /// What the options kept the trial from testing.
+    pub(super) omissions: Vec<&'static str>,
     /// The time from the end of the overload until the server met the limits again.
     pub(super) recovery_seconds: Option<f64>,
     pub(super) phases: Vec<PhaseFigures>,

@@ -32,7 +32,9 @@ const QUOTA_BYTES: u64 = 128 << 30;
 
 /// Runs the trials and writes the report. With `--check`, returns whether the claims hold.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
+    options.validate()?;
     let servers = find_servers(options)?;
+    std::fs::create_dir_all(&options.output).context(options.output.display())?;
     let mut outcomes = Vec::new();
     for round in 1..=options.rounds {
         let search = match options.nodes {

@@ -102,9 +102,54 @@ impl Options {
     pub(super) fn tolerates_a_failure(&self) -> bool {
         self.members >= 3
     }
+
+    pub(super) fn validate(&self) -> Result<(), String> {
+        match self.only == [Chore::Replace] && !self.tolerates_a_failure() {
+            true => Err("`replace` needs at least three members".to_owned()),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns what a trial leaves out although a reader would expect it.
+    pub(super) fn omissions(&self) -> Vec<&'static str> {
+        let mut omissions = Vec::new();
+        if self.only.contains(&Chore::Replace) && !self.tolerates_a_failure() {
+            omissions.push("`replace` is skipped, because it needs three members");
+        }
+        if self.seconds / 2 <= self.compaction_seconds {
+            omissions.push("the first compaction that removes history is due after two intervals");
+        }
+        omissions
+    }
 }
 
 fn overload_factor(text: &str) -> Result<f64, String> {
     let factor = text.parse().ok().filter(|it| (1.0..=1000.0).contains(it));
     factor.ok_or_else(|| "expected a number from 1 to 1000".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Command {
+        #[command(flatten)]
+        options: Options,
+    }
+
+    fn parse(flags: &str) -> Options {
+        Command::parse_from(format!("kubernetes {flags}").split_whitespace()).options
+    }
+
+    #[test]
+    fn work_that_a_trial_cannot_do_is_rejected_or_reported() {
+        assert!(parse("--members 1 --only replace").validate().is_err());
+        for (flags, omissions) in [("", 0), ("--members 1", 1), ("--seconds 600", 1)] {
+            assert_eq!(parse(flags).validate(), Ok(()));
+            assert_eq!(parse(flags).omissions().len(), omissions, "{flags}");
+        }
+    }
 }

@@ -96,6 +96,7 @@ pub(super) fn conclusion(trial: &Outcome) -> String {
             .iter()
             .map(|it| format!("The trial ended early: {it}.")),
     );
+    lines.extend(trial.omissions.iter().map(|it| format!("Note: {it}.")));
     let cpu_us = verdict::cpu_us_per_write(&[trial]);
     if cpu_us.is_finite() {
         lines.push(format!(
@@ -135,6 +136,13 @@ fn summary(trials: &[Outcome]) -> String {
         .right("by round", |server| {
             format!("{:?}", largest_held(trials, server))
         })
+        .right("smallest size not held", |server| {
+            let failed = trials
+                .iter()
+                .filter(|it| it.server == *server && it.failure.is_some());
+            let smallest = failed.map(|it| it.nodes).min();
+            smallest.map_or_else(|| "none tried".to_owned(), |it| it.to_string())
+        })
         .markdown()
 }
 
@@ -170,6 +178,6 @@ mod tests {
             ..Outcome::default()
         });
         assert_eq!(largest_held(&trials, "a"), [200, 0]);
-        assert!(summary(&trials).ends_with("| b | 800 | [800] |\n"));
+        assert!(summary(&trials).ends_with("| b | 800 | [800] | none tried |\n"));
     }
 }

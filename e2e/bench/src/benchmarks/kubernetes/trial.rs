@@ -96,6 +96,7 @@ pub(super) async fn run(
             server: server.name.clone(),
             nodes,
             round,
+            omissions: options.omissions(),
             ..Outcome::default()
         },
         load,
