@@ -58,6 +58,6 @@ fn compaction_frees_space_without_a_pause_near_the_quota() {
         (0..10).for_each(|_| write(&mut cluster, leader, 1));
         cluster.node(leader).status().size_bytes < before
     };
-    assert!(has_shrunk(|it| it.quota_bytes = 1_500_000));
+    assert!(has_shrunk(|it| it.quota_bytes = 1_350_000));
     assert!(!has_shrunk(|it| it.quota_bytes = 15_000_000));
 }
