@@ -83,7 +83,7 @@ struct Sample {
     usage: Usage,
     revision: Revision,
     store_bytes: u64,
-    /// Whether the member is short of room, or somebody waits for a checkpoint.
+    /// Whether the member is short of room, or a checkpoint is awaited.
     is_urgent: bool,
 }
 

@@ -14,7 +14,7 @@ pub(super) struct Outcome {
     pub(super) failure: Option<String>,
     /// The reason why the trial ended early.
     pub(super) interruption: Option<String>,
-    /// What the options kept the trial from testing.
+    /// The work that the options kept out of the trial.
     pub(super) omissions: Vec<&'static str>,
     /// The time from the end of the overload until the server met the limits again.
     pub(super) recovery_seconds: Option<f64>,
