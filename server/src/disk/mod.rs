@@ -43,6 +43,7 @@ pub use self::mapped::Mapped;
 use self::mappings::Mapping;
 use self::ownership::{Database, LastWalWrite, OwnFiles};
 use self::quota::Quota;
+pub(crate) use self::truncation::truncate_gradually;
 use self::zeros::WriteMode;
 use crate::host::{lock, platform};
 use crate::vitals::Activity;

@@ -590,6 +590,6 @@ fn replaced_checkpoint_is_not_truncated_while_a_value_uses_it() {
     let value = disk.map(DATABASE).unwrap().bytes().slice(99_000..);
     let other = disk.locate(DATABASE).open_to_lock().unwrap();
     disk.remove(DATABASE).unwrap();
-    truncation::truncate_gradually(&other);
+    truncate_gradually(&other);
     assert_eq!(value, [1; 1_000][..]);
 }

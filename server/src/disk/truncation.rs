@@ -58,7 +58,7 @@ pub(super) fn close_gradually(file: File) {
 
 /// Truncates a deleted file in steps. After each step, sleeps for as long as the step took. Does
 /// nothing if the file still has a hard link, another open descriptor or a memory mapping.
-pub(super) fn truncate_gradually(file: &File) {
+pub(crate) fn truncate_gradually(file: &File) {
     let Ok(metadata) = file.metadata() else {
         return;
     };

@@ -37,9 +37,8 @@ pub(crate) use self::diverter::Diverter;
 pub(crate) use self::handlers::cluster::promote_forwarded;
 pub(crate) use self::handlers::kv::compact_internal;
 pub(crate) use self::handlers::snapshot::start_snapshot;
-pub(crate) use self::handlers::snapshot_writer::{
-    SnapshotChunk, SnapshotReceiver, StreamedSnapshot,
-};
+pub(crate) use self::handlers::snapshot_queue::{SnapshotChunk, SnapshotReceiver};
+pub(crate) use self::handlers::snapshot_writer::StreamedSnapshot;
 use self::handlers::{Api, HandlerFuture, diagnostics, health, kv, reject};
 use self::pipeline::api_version::ClientProfile;
 use self::pipeline::call_metrics::CallTracker;

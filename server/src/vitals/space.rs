@@ -2,7 +2,9 @@
 //! contribute.
 
 use std::fs::File;
-use std::io::{self, Read, Write as _};
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, Weak};
 
@@ -40,9 +42,14 @@ impl SharedSpace {
 #[derive(Debug, Default)]
 pub(crate) struct Spools(Mutex<Vec<Weak<SpoolFile>>>);
 
-/// One such file. Every operation fails once the member has taken its space back.
+/// One such file, as a FIFO queue of bytes. Its operations block on the disk, and fail once the
+/// member has taken its space back.
 #[derive(Debug)]
-pub(crate) struct Spool(Arc<SpoolFile>);
+pub(crate) struct Spool {
+    file: Arc<SpoolFile>,
+    /// The part of the file that has been pushed but not popped.
+    queued: Range<u64>,
+}
 
 /// The file, or `None` after it was revoked.
 type SpoolFile = Mutex<Option<File>>;
@@ -51,7 +58,7 @@ impl Spools {
     pub(crate) fn add(&self, file: File) -> Spool {
         let file = Arc::new(Mutex::new(Some(file)));
         lock(&self.0).push(Arc::downgrade(&file));
-        Spool(file)
+        Spool { file, queued: 0..0 }
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -73,28 +80,45 @@ impl Spools {
 }
 
 impl Spool {
-    pub(crate) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        // The sync is not for durability. It prevents hundreds of MiB of dirty pages from being
-        // flushed at once, which would delay WAL syncs.
-        self.with_file(|file| file.write_all(bytes).and_then(|()| file.sync_data()))
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queued.is_empty()
     }
 
-    pub(crate) fn rewind(&mut self) -> io::Result<()> {
-        self.with_file(io::Seek::rewind)
+    pub(crate) fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if self.is_empty() {
+            // Start over, so that the file does not grow for a client that keeps catching up.
+            self.queued = 0..0;
+        }
+        self.with_file(|file| {
+            file.write_all_at(bytes, self.queued.end)?;
+            // The sync is not for durability. It prevents hundreds of MiB of dirty pages from being
+            // flushed at once, which would delay WAL syncs.
+            file.sync_data()
+        })?;
+        self.queued.end += bytes.len() as u64;
+        Ok(())
     }
 
-    fn with_file<T>(&self, operation: impl FnOnce(&mut File) -> io::Result<T>) -> io::Result<T> {
+    /// Removes and returns the oldest bytes, up to `bytes_max`.
+    pub(crate) fn pop(&mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
+        let length = (self.queued.end - self.queued.start).min(bytes_max as u64);
+        let mut bytes = vec![0; length as usize];
+        self.with_file(|file| file.read_exact_at(&mut bytes, self.queued.start))?;
+        self.queued.start += length;
+        Ok(bytes)
+    }
+
+    /// Returns another handle to the file, for slow work that must not block [`Spools::bytes`].
+    pub(crate) fn try_clone_file(&self) -> io::Result<File> {
+        self.with_file(File::try_clone)
+    }
+
+    fn with_file<T>(&self, operation: impl FnOnce(&File) -> io::Result<T>) -> io::Result<T> {
         let revoked = "the member needed the disk space that buffered it for a slow client; retry";
-        match &mut *lock(&self.0) {
+        match &*lock(&self.file) {
             Some(file) => operation(file),
             None => Err(io::Error::new(io::ErrorKind::StorageFull, revoked)),
         }
-    }
-}
-
-impl Read for Spool {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.with_file(|file| file.read(buffer))
     }
 }
 
@@ -106,12 +130,25 @@ mod tests {
     fn a_revoked_spool_frees_its_space_and_fails_instead_of_ending_early() {
         let spools = Spools::default();
         let mut spool = spools.add(tempfile::tempfile().unwrap());
-        spool.append(&[7; 100]).unwrap();
-        spool.rewind().unwrap();
-        spool.read_exact(&mut [0; 50]).unwrap();
+        spool.push(&[7; 100]).unwrap();
+        spool.pop(50).unwrap();
         assert_eq!(spools.bytes(), 100);
         assert_eq!([spools.revoke_all(), spools.revoke_all()], [100, 0]);
         assert_eq!(spools.bytes(), 0);
-        assert!(spool.read(&mut [0; 50]).is_err() && spool.append(&[7]).is_err());
+        assert!(spool.pop(50).is_err() && spool.push(&[7]).is_err());
+    }
+
+    #[test]
+    fn spool_keeps_the_order_and_reuses_its_space_once_it_is_empty() {
+        let spools = Spools::default();
+        let mut spool = spools.add(tempfile::tempfile().unwrap());
+        for _ in 0..2 {
+            spool.push(b"abc").unwrap();
+            assert_eq!(spool.pop(2).unwrap(), b"ab");
+            spool.push(b"de").unwrap();
+            assert_eq!(spool.pop(9).unwrap(), b"cde");
+            assert!(spool.is_empty());
+            assert_eq!(spools.bytes(), 5);
+        }
     }
 }

@@ -2,7 +2,6 @@
 //! while it is being generated.
 
 use std::error::Error;
-use std::io::Read as _;
 
 use bytes::Bytes;
 use quorate_backup::{BackupTargetError, Moment};
@@ -12,10 +11,6 @@ use crate::event_loop::EventLoop;
 use crate::host::{self, BackupTarget, Upload};
 use crate::services::{SnapshotChunk, SnapshotReceiver, StreamedSnapshot, start_snapshot};
 use crate::telemetry::metrics::BackupMetrics;
-
-/// The size of each read from a spill file, the temporary file that buffers a snapshot when the
-/// upload is too slow.
-const SPILL_CHUNK_BYTES: usize = 1 << 20;
 
 /// A handle through which any thread can request a snapshot.
 #[derive(Clone, Debug)]
@@ -72,17 +67,6 @@ pub(super) async fn upload_snapshot(
     loop {
         match next_chunk(&mut receiver).await? {
             SnapshotChunk::Data(pages) => write(&mut upload, pages, metrics).await?,
-            // The upload was too slow, so the thread that generates the snapshot wrote the rest of
-            // it to a temporary file.
-            SnapshotChunk::Spilled(mut file) => loop {
-                let mut chunk = vec![0; SPILL_CHUNK_BYTES];
-                let read = file.read(&mut chunk)?;
-                if read == 0 {
-                    break;
-                }
-                chunk.truncate(read);
-                write(&mut upload, chunk.into(), metrics).await?;
-            },
             SnapshotChunk::Digest(digest) => {
                 write(&mut upload, Bytes::copy_from_slice(&digest), metrics).await?;
                 upload.finish().await?;

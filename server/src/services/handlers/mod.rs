@@ -11,6 +11,7 @@ mod lease;
 mod maintenance;
 mod range_stream;
 pub(super) mod snapshot;
+pub(super) mod snapshot_queue;
 pub(super) mod snapshot_writer;
 mod watch;
 mod watch_body;

@@ -8,7 +8,6 @@
 //! `db` file on disk) is not used.
 
 use std::fmt::Display;
-use std::io::Read as _;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -20,16 +19,14 @@ use quorate_net::rt::tunable;
 use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
 
-use super::snapshot_writer::{
-    Pacing, SPILL_TIMEOUT, SnapshotChunk, SnapshotReceiver, StreamedSnapshot, snapshot_channel,
-};
+use super::snapshot_queue::{SnapshotChunk, SnapshotReceiver, snapshot_queue};
+use super::snapshot_writer::{Pacing, SPILL_TIMEOUT, SnapshotWriter, StreamedSnapshot};
 use crate::event_loop::EventLoop;
 use crate::host;
 use crate::services::pipeline::leader_watch::ResponseStream;
 use crate::services::pipeline::{OrStatus as _, large, mismatch};
 use crate::state::{Throttle, is_v38_client};
 use crate::telemetry::metrics::Metrics;
-use crate::vitals::Spool;
 
 /// The size of the blob in each response message, as in etcd.
 const BLOB_BYTES: usize = 32 * 1024;
@@ -45,9 +42,6 @@ struct BlobStream {
     /// Data that was received from the thread that generates the snapshot, but not yet sent to the
     /// client.
     buffered: Bytes,
-    /// The temporary file with the rest of the snapshot, if the client was so slow that the
-    /// snapshot was spilled to disk.
-    spilled: Option<Spool>,
     remaining: u64,
     version: String,
     /// The response header, which carries the snapshot's revision. Set only if the client supports
@@ -89,7 +83,6 @@ pub(super) async fn stream_snapshot(
     let blob_stream = BlobStream {
         receiver: snapshot.receiver,
         buffered: Bytes::new(),
-        spilled: None,
         remaining: 0,
         version: state.status().cluster_version.clone().unwrap_or_default(),
         header,
@@ -114,16 +107,15 @@ pub(crate) async fn start_snapshot(event_loop: &EventLoop) -> Result<StreamedSna
     let pacing = Pacing::new(state.view.clone(), Arc::clone(&state.vitals), SPILL_TIMEOUT);
     let job = pin_applied_state(event_loop).await?;
     let (index, revision) = (job.index(), job.revision());
-    let (writer, receiver) = snapshot_channel(
-        job,
+    let (queue, receiver) = snapshot_queue(
         state.database.with_file_name(SPILL_FILE_NAME),
-        pacing,
+        Arc::clone(&state.vitals),
         Arc::clone(&state.metrics),
     );
+    let writer = SnapshotWriter { job, queue, pacing };
     let mut throttle = Throttle::new(Arc::clone(state));
     let started = host::start_background("backup", move || {
-        writer.run(|bytes| throttle.wait_after(bytes));
-        drop(permit);
+        writer.run(|bytes| throttle.wait_after(bytes), || drop(permit));
     });
     started.map_err(snapshot_error)?;
     Ok(StreamedSnapshot {
@@ -156,18 +148,9 @@ impl BlobStream {
                 self.remaining -= blob.len() as u64;
                 return Ok(Some(self.message(blob)));
             }
-            if self.remaining > 0
-                && let Some(spilled) = &mut self.spilled
-            {
-                let mut blob = vec![0; self.remaining.min(BLOB_BYTES as u64) as usize];
-                spilled.read_exact(&mut blob).map_err(snapshot_error)?;
-                self.buffered = blob.into();
-                continue;
-            }
             match self.receiver.next().await {
                 Some(SnapshotChunk::Length(length)) => self.remaining = length,
                 Some(SnapshotChunk::Data(data)) => self.buffered = data,
-                Some(SnapshotChunk::Spilled(spilled)) => self.spilled = Some(spilled),
                 Some(SnapshotChunk::Digest(digest)) => {
                     self.ended = true;
                     let took = self.start.elapsed();
