@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
 use std::process::{Child, ChildStdin, Command, Stdio};
-use std::sync::mpsc::{self, Receiver};
-use std::time::Duration;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 
+use super::interruption;
 use crate::error::Context as _;
 
 /// A report needs no server, so only a starved or broken client takes this long.
@@ -78,10 +79,17 @@ impl Client {
         written.context("cannot send a command to the Go client")
     }
 
+    /// Fails if the benchmark is interrupted. A trial calls this throughout, so it then ends.
     pub(super) fn report(&mut self) -> Result<Report, String> {
         self.send("report")?;
-        let line = self.reports.recv_timeout(REPORT_TIMEOUT);
-        let line = line.context("the Go client sent no report")?;
+        let deadline = Instant::now() + REPORT_TIMEOUT;
+        let line = loop {
+            interruption::check()?;
+            match self.reports.recv_timeout(interruption::CHECK_INTERVAL) {
+                Err(RecvTimeoutError::Timeout) if Instant::now() < deadline => {}
+                line => break line.context("the Go client sent no report")?,
+            }
+        };
         serde_json::from_str(&line).context("the Go client sent an invalid report")
     }
 }

@@ -7,6 +7,7 @@ mod chart;
 mod chores;
 mod client;
 mod figures;
+mod interruption;
 mod meter;
 mod options;
 mod report;
@@ -32,6 +33,10 @@ const QUOTA_BYTES: u64 = 128 << 30;
 
 /// Runs the trials and writes the report. With `--check`, returns whether the claims hold.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
+    interruption::defer(run_trials(options)).await
+}
+
+async fn run_trials(options: &Options) -> Result<bool, String> {
     options.validate()?;
     let servers = find_servers(options)?;
     std::fs::create_dir_all(&options.output).context(options.output.display())?;

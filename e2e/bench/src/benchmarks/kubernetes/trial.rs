@@ -15,7 +15,7 @@ use super::figures::{Outcome, Phase, Traffic};
 use super::meter::Meter;
 use super::options::{Chore, Options};
 use super::workload::Load;
-use super::{report, verdict};
+use super::{interruption, report, verdict};
 use crate::error::Context as _;
 use crate::mutual_tls::MutualTls;
 
@@ -67,7 +67,10 @@ pub(super) async fn run(
     let addresses: Vec<_> = (0..options.members).map(|_| free_address()).collect();
     let mut cluster = Cluster::new(server, directory.path(), options.members, &[]);
     cluster.configure(|index, member| tls.secure(member, &addresses[index]));
-    cluster.bootstrap().await?;
+    tokio::select! {
+        result = cluster.bootstrap() => result?,
+        result = interruption::wait() => result?,
+    }
     // The list then runs on the leader, and the snapshot on a follower, in every trial.
     transfer_leadership(&cluster, &cluster[0].name).await?;
 
@@ -185,6 +188,10 @@ impl Trial<'_> {
         self.deadline = Instant::now() + planned + timeout;
         self.meter.start_phase(phase);
         let result = work(self).await.and_then(|()| self.sample());
+        if let Err(Stop::Broken(_)) = result {
+            // Print nothing, because Ctrl-C may have closed the output's pipe.
+            return result;
+        }
         let figures = self.meter.finish_phase();
         println!("{}", report::phase_line(&figures));
         let violation = verdict::violation(phase, &figures.traffic);
