@@ -61,3 +61,17 @@ fn compaction_frees_space_without_a_pause_near_the_quota() {
     assert!(has_shrunk(|it| it.quota_bytes = 1_350_000));
     assert!(!has_shrunk(|it| it.quota_bytes = 15_000_000));
 }
+
+#[test]
+fn compaction_frees_space_without_a_pause_on_a_nearly_full_volume() {
+    let has_shrunk = |volume_bytes| {
+        let (mut cluster, leader) = compacting_member(false, |_| ());
+        cluster.volumes.insert(leader, volume_bytes);
+        cluster.measure_space(leader);
+        let before = cluster.node(leader).status().size_bytes;
+        (0..10).for_each(|_| write(&mut cluster, leader, 1));
+        cluster.node(leader).status().size_bytes < before
+    };
+    assert!(has_shrunk(3_000_000));
+    assert!(!has_shrunk(30_000_000));
+}
