@@ -80,6 +80,8 @@ pub(crate) struct ServerState {
     /// each snapshot in progress keeps compaction from removing the revisions that the snapshot
     /// reads.
     pub(crate) backup_permit: Arc<Semaphore>,
+    /// Has one weak reference for each snapshot that holds or awaits `backup_permit`.
+    pub(crate) backup_requests: Arc<()>,
     /// Limits the threads that wait for values from the disk.
     pub(crate) cold_reads: Arc<Semaphore>,
     pub(crate) gates: Gates,
@@ -159,6 +161,7 @@ impl ServerState {
             pages,
             database,
             backup_permit: Arc::new(Semaphore::new(1)),
+            backup_requests: Arc::default(),
             cold_reads: Arc::new(Semaphore::new(COLD_READS_MAX)),
             overdue_compaction: AtomicI64::new(0),
             claimed_keys: Mutex::default(),

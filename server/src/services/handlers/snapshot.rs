@@ -102,9 +102,11 @@ pub(super) async fn stream_snapshot(
 /// a background thread.
 pub(crate) async fn start_snapshot(event_loop: &EventLoop) -> Result<StreamedSnapshot, Status> {
     let state = event_loop.state();
+    let request = Arc::downgrade(&state.backup_requests);
     let permit = Arc::clone(&state.backup_permit).acquire_owned().await;
     let permit = permit.expect("the snapshot semaphore is never closed");
-    let pacing = Pacing::new(state.view.clone(), Arc::clone(&state.vitals), SPILL_TIMEOUT);
+    let vitals = Arc::clone(&state.vitals);
+    let pacing = Pacing::new(state.view.clone(), vitals, request, SPILL_TIMEOUT);
     let job = pin_applied_state(event_loop).await?;
     let (index, revision) = (job.index(), job.revision());
     let (queue, receiver) = snapshot_queue(

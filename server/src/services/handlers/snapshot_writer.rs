@@ -3,13 +3,13 @@
 //! The thread encodes the store as bbolt pages, hashes them with SHA-256, and queues them in chunks
 //! of about 1 MiB. A client that keeps up causes no disk writes.
 //!
-//! New compactions wait while the thread reads the store, and a slow client must not extend that
-//! time. Once a compaction waits, or the thread has waited for [`SPILL_TIMEOUT`] in total, it stops
-//! waiting, and the queue spills to a file whatever the client is not ready for. If the disk has no
-//! room for that, compactions do wait for the client. Only one snapshot is generated at a time.
+//! New compactions and other snapshots wait while the thread reads the store, and a slow client
+//! must not extend that time. Once one of them waits, or the thread has waited for
+//! [`SPILL_TIMEOUT`] in total, it stops waiting, and the queue spills to a file whatever the client
+//! is not ready for. If the disk has no room for that, they do wait for the client.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use quorate_core::files::checkpoint::{CheckpointError, SharedJob};
@@ -29,7 +29,7 @@ pub(super) const SPILL_TIMEOUT: Duration = Duration::from_secs(if cfg!(madsim) {
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const STALLED: &str = "the client has stopped reading, and the disk has no room to buffer the rest";
 
-/// How long the writer waits for its client before it checks whether it delays a compaction.
+/// How long the writer waits for its client before it checks whether it delays other work.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The error for a slow client if there is space neither for a spill file nor for the history.
 const RECLAIMED: &str = "the member is short of disk space, and must finish a compaction; retry";
@@ -42,6 +42,8 @@ pub(super) struct Pacing {
     /// The compact revision and the count of `ReleaseHistory` commands before the snapshot.
     compacted: Revision,
     history_requests: u64,
+    /// This snapshot's reference to `ServerState::backup_requests`.
+    request: Weak<()>,
     spill_timeout: Duration,
     /// The total wait up to the last check, and the wait that remains until the next one.
     waited: Duration,
@@ -50,12 +52,18 @@ pub(super) struct Pacing {
 
 impl Pacing {
     /// Call this before the snapshot pins the store, so that no compaction goes unnoticed.
-    pub(super) fn new(view: View, vitals: Arc<Vitals>, spill_timeout: Duration) -> Self {
+    pub(super) fn new(
+        view: View,
+        vitals: Arc<Vitals>,
+        request: Weak<()>,
+        spill_timeout: Duration,
+    ) -> Self {
         Self {
             compacted: view.compact_revision(),
             history_requests: vitals.space.history_requests.load(Ordering::Relaxed),
             view,
             vitals,
+            request,
             spill_timeout,
             waited: Duration::ZERO,
             until_check: CHECK_INTERVAL.min(spill_timeout),
@@ -70,7 +78,8 @@ impl Pacing {
             self.waited += CHECK_INTERVAL;
             if has_room(space, remaining) {
                 let delays_compaction = self.view.compact_revision() > self.compacted;
-                if delays_compaction || self.waited >= self.spill_timeout {
+                let delays_snapshot = self.request.weak_count() > 1;
+                if delays_compaction || delays_snapshot || self.waited >= self.spill_timeout {
                     break;
                 }
             } else if space.history_requests.load(Ordering::Relaxed) != self.history_requests {
@@ -111,7 +120,7 @@ impl SnapshotWriter {
         let digest = self.generate(on_encoded);
         // While `self.job` exists, compaction cannot remove the revisions that the snapshot reads.
         // Unblock compaction before the client learns that the snapshot is complete.
-        drop(self.job);
+        drop((self.job, self.pacing));
         on_generated();
         self.queue.finish(digest.map_err(|error| error.to_string()));
     }
@@ -177,6 +186,7 @@ mod tests {
         directory: tempfile::TempDir,
         vitals: Arc<Vitals>,
         metrics: Arc<Metrics>,
+        requests: Arc<()>,
     }
 
     /// A writer on its own thread.
@@ -192,6 +202,7 @@ mod tests {
                 directory: tempfile::tempdir().unwrap(),
                 vitals: Arc::default(),
                 metrics: Arc::new(Metrics::for_test()),
+                requests: Arc::default(),
             }
         }
 
@@ -207,8 +218,9 @@ mod tests {
         fn writer(&self, store: &Store, timeout: Duration) -> (SnapshotWriter, Client) {
             let (path, vitals) = (self.path().join("spill"), Arc::clone(&self.vitals));
             let (queue, receiver) = snapshot_queue(path, vitals, Arc::clone(&self.metrics));
+            let request = Arc::downgrade(&self.requests);
             let writer = SnapshotWriter {
-                pacing: Pacing::new(store.view(), Arc::clone(&self.vitals), timeout),
+                pacing: Pacing::new(store.view(), Arc::clone(&self.vitals), request, timeout),
                 job: SharedJob::new(Job::new(Contents::default(), &store.view())),
                 queue,
             };
@@ -322,6 +334,16 @@ mod tests {
         running.generated.recv().unwrap();
         assert!(store.compact_step(usize::MAX));
         assert_eq!(running.client.finish().unwrap().len(), 12_000);
+    }
+
+    #[test]
+    fn another_snapshot_ends_the_wait_for_a_slow_client() {
+        let (store, member) = (store(), Member::new());
+        let running = member.start(&store, NEVER);
+        let _next_request = Arc::downgrade(&member.requests);
+        running.generated.recv().unwrap();
+        assert_eq!(Arc::weak_count(&member.requests), 1);
+        assert_eq!(running.client.finish(), Ok(history(&store)));
     }
 
     #[test]
