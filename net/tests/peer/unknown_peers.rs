@@ -100,7 +100,7 @@ async fn silent_stream_also_ends_the_stream_in_the_other_direction() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let one = Member::serve(MemberId(1), CLUSTER, listener, config);
     let fake_peer = one.set_fake_peer(MemberId(2)).await;
-    let mut outbound = open_message_stream_as_member_2(&one).await;
+    let mut outbound = open_stream_as_member_2(&one, "message").await;
     let accept_silently = async {
         let mut open = Vec::new();
         loop {
@@ -123,10 +123,35 @@ async fn silent_stream_also_ends_the_stream_in_the_other_direction() {
     }
 }
 
-async fn open_message_stream_as_member_2(one: &Member) -> TcpStream {
+#[tokio::test]
+async fn silent_append_stream_leaves_the_other_direction_open() {
+    let config = TransportConfig {
+        read_timeout: Duration::from_millis(50),
+        ..config()
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let one = Member::serve(MemberId(1), CLUSTER, listener, config);
+    let fake_peer = one.set_fake_peer(MemberId(2)).await;
+    let _outbound = open_stream_as_member_2(&one, "msgapp").await;
+    // The member dials again only after it has handled the previous timeout.
+    let (mut open, mut dials) = (Vec::new(), 0);
+    while dials < 4 {
+        let (request_line, mut stream) = next_request(&fake_peer).await;
+        dials += u32::from(request_line.starts_with("GET /raft/stream/msgapp/"));
+        let response = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
+        // The member may already have closed the connection.
+        let _ = stream.write_all(response).await;
+        open.push(stream);
+    }
+    assert!(one.transport.statuses()[0].streams[0]);
+}
+
+async fn open_stream_as_member_2(one: &Member, name: &str) -> TcpStream {
     let mut stream = TcpStream::connect(one.address).await.unwrap();
-    let request = "GET /raft/stream/message/2 HTTP/1.1\r\nHost: one\r\nX-Raft-To: 1\r\n\
-        X-Server-From: 2\r\nX-Server-Version: 3.7.0\r\nX-Etcd-Cluster-ID: c1\r\n\r\n";
+    let request = format!(
+        "GET /raft/stream/{name}/2 HTTP/1.1\r\nHost: one\r\nX-Raft-To: 1\r\n\
+        X-Server-From: 2\r\nX-Server-Version: 3.7.0\r\nX-Etcd-Cluster-ID: c1\r\n\r\n"
+    );
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut status = [0; 12];
     stream.read_exact(&mut status).await.unwrap();
@@ -138,7 +163,7 @@ async fn open_message_stream_as_member_2(one: &Member) -> TcpStream {
 async fn an_append_does_not_use_the_stream_that_carries_the_heartbeats() {
     let (one, two) = (Member::start(1).await, MemberId(2));
     let fake_peer = one.set_fake_peer(two).await;
-    let _heartbeats = open_message_stream_as_member_2(&one).await;
+    let _heartbeats = open_stream_as_member_2(&one, "message").await;
 
     one.send(two, [append(1, b"entry")]);
     let posted = async { while next_request(&fake_peer).await.0 != "POST /raft" {} };
