@@ -102,7 +102,7 @@ impl Worker {
             upload(&client, uri, headers, vec![body], 2 * IO_TIMEOUT).await
         } else {
             let request = request(Method::POST, uri, headers, Full::new(body));
-            match call(self.shared.http(), request, RESPONSE_BYTES_MAX).await {
+            match call(&self.shared.pipeline_client, request, RESPONSE_BYTES_MAX).await {
                 Ok(response) if response.status == StatusCode::NO_CONTENT => Ok(()),
                 Ok(response) => Err(response.into_error()),
                 Err(error) => Err(error),

@@ -87,6 +87,9 @@ pub(crate) struct Shared {
     /// Opens the Raft streams. A pooled connection stays on the runtime that has opened it, so no
     /// other request may use this client.
     pub(super) stream_client: HttpClient,
+    /// Posts Raft messages. On a link that loses large packets, these would otherwise stall the
+    /// connections that still carry lease renewals, and no new TLS connection could replace them.
+    pub(super) pipeline_client: HttpClient,
     pub(super) runtimes: PeerRuntimes,
     pub(super) activity: Arc<Notify>,
     events: Box<dyn Fn(Vec<PeerEvent>) + Send + Sync>,
@@ -139,6 +142,7 @@ impl Transport {
             client: PeerClient::with_connector(&connector),
             config,
             stream_client: connector.client(),
+            pipeline_client: connector.client(),
             connector,
             runtimes,
             activity: Arc::default(),
@@ -539,10 +543,6 @@ impl Shared {
         if !events.is_empty() {
             (self.events)(events);
         }
-    }
-
-    pub(crate) fn http(&self) -> &HttpClient {
-        self.client.http()
     }
 
     /// Returns whether `message` is addressed to this member.

@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use super::fixed_node::{LEASE, LEASE_STUCK};
-use super::member::{Member, TEST_TIMEOUT, next_request, pair};
+use super::member::{Member, TEST_TIMEOUT, heartbeat, next_request, pair};
 
 /// Starts more calls to `busy` than there are permits and stops polling them. Then calls `leader`.
 async fn call_behind_stalled_calls(follower: &Member, busy: MemberId, leader: MemberId) {
@@ -109,4 +109,26 @@ async fn calls_start_at_the_url_that_works() {
         follower.transport.endpoints(leader.id)[0],
         leader.endpoint()
     );
+}
+
+#[tokio::test]
+async fn raft_message_does_not_take_the_connection_of_forwarded_requests() {
+    let (follower, leader) = (Member::start(1).await, MemberId(2));
+    let fake_leader = follower.set_fake_peer(leader).await;
+    let mut open = Vec::new();
+    let mut accept_until = async |wanted: &str| loop {
+        let (request, mut connection) = next_request(&fake_leader).await;
+        if request.starts_with(wanted) {
+            let response = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
+            connection.write_all(response).await.unwrap();
+            return connection;
+        }
+        open.push(connection);
+    };
+    let call = follower.transport.lease_time_to_live(leader, LEASE, false);
+    let (_, _pooled) = tokio::join!(call, accept_until("POST /leases"));
+
+    follower.send(leader, [heartbeat(1)]);
+    let new_connection = timeout(TEST_TIMEOUT, accept_until("POST /raft"));
+    new_connection.await.unwrap();
 }
