@@ -1,7 +1,7 @@
 //! Stream reader: dials a peer, decodes its Raft messages, and reconnects with exponential backoff.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -185,14 +185,13 @@ impl Reader {
     async fn fill(&self, body: &mut Incoming, buffer: &mut BytesMut) -> Result<(), String> {
         let before = buffer.len();
         let read_timeout = self.shared.config.read_timeout;
-        let mut next = tokio::select! {
-            biased;
-            next = body.frame() => next,
-            silence = wait_out(read_timeout, &self.status.received_bytes) => {
-                self.on_timeout(silence);
-                return Err("timed out waiting for a heartbeat from the peer".to_owned());
-            }
+        let Ok(mut next) = timeout(read_timeout, body.frame()).await else {
+            self.on_timeout(read_timeout);
+            return Err("timed out waiting for a heartbeat from the peer".to_owned());
         };
+        if matches!(next, Some(Ok(_))) {
+            self.status.record_contact(Instant::now());
+        }
         loop {
             let frame: Frame<Bytes> = match next {
                 None => return Err("the peer closed the stream".to_owned()),
@@ -218,12 +217,12 @@ impl Reader {
     /// given up on it too, and its FIN is lost. If the inbound stream returned first, the proposals
     /// that wait for a leader would vanish in the outbound one.
     ///
-    /// Closing more does harm. A stream that still works may be impossible to open again. And the
-    /// append stream times out earlier if it is idle, so a leader would reach its follower by POST
-    /// before that follower has closed its own stream.
-    fn on_timeout(&self, silence: Silence) {
-        if self.stream == Stream::Message && silence == Silence::Peer {
-            let read_timeout = self.shared.config.read_timeout;
+    /// Closing more does harm. On a link that loses only large packets, TLS cannot open a working
+    /// stream again. And an idle append stream times out earlier, so a leader would reach its
+    /// follower by POST before that follower has closed its own stream.
+    fn on_timeout(&self, read_timeout: Duration) {
+        let was_reachable = self.status.contact_duration(Instant::now()) >= read_timeout;
+        if self.stream == Stream::Message && !was_reachable {
             self.outbound.close_if_older_than(read_timeout);
         }
     }
@@ -243,30 +242,6 @@ impl Reader {
     }
 }
 
-/// The extent of the silence that made a stream time out.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Silence {
-    /// Other data has arrived from the peer, as on a link that loses only large packets.
-    Stream,
-    Peer,
-}
-
-/// Sleeps for `read_timeout`, and watches the peer's `received_bytes` meanwhile. It ignores the
-/// start, when data can still be in flight, and the second half, when an outage may have ended. The
-/// time in between is longer than `STREAM_HEARTBEAT`.
-async fn wait_out(read_timeout: Duration, received_bytes: &AtomicU64) -> Silence {
-    let start = Instant::now();
-    sleep_until(start + read_timeout / 10).await;
-    let before = received_bytes.load(Ordering::Relaxed);
-    sleep_until(start + read_timeout / 2).await;
-    let silence = match received_bytes.load(Ordering::Relaxed) == before {
-        true => Silence::Peer,
-        false => Silence::Stream,
-    };
-    sleep_until(start + read_timeout).await;
-    silence
-}
-
 /// Returns the infinite sequence of intervals between dial attempts: exponential backoff with a
 /// cap.
 fn redial_intervals() -> impl Iterator<Item = Duration> {
@@ -277,35 +252,6 @@ fn redial_intervals() -> impl Iterator<Item = Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peer::limits::STREAM_HEARTBEAT;
-
-    /// Returns the verdict if the peer's other stream delivers data at these times.
-    async fn silence_with_data_at(times: impl IntoIterator<Item = Duration>) -> Silence {
-        let (start, received_bytes) = (Instant::now(), AtomicU64::new(0));
-        let receive = async {
-            for time in times {
-                sleep_until(start + time).await;
-                received_bytes.fetch_add(1, Ordering::Relaxed);
-            }
-        };
-        let (silence, ()) = tokio::join!(wait_out(IO_TIMEOUT, &received_bytes), receive);
-        assert!(start.elapsed() >= IO_TIMEOUT);
-        silence
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn heartbeats_on_the_other_stream_show_that_the_peer_is_reachable() {
-        for phase in (0..17).map(|it| Duration::from_millis(it * 100)) {
-            let heartbeats = (0..2).map(|it| phase + STREAM_HEARTBEAT * it);
-            assert_eq!(silence_with_data_at(heartbeats).await, Silence::Stream);
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn data_from_before_or_after_an_outage_does_not_hide_it() {
-        let times = [100, 3500].map(Duration::from_millis);
-        assert_eq!(silence_with_data_at(times).await, Silence::Peer);
-    }
 
     #[test]
     fn redial_interval_backs_off_exponentially() {

@@ -9,7 +9,12 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
+use super::limits::STREAM_HEARTBEAT;
 use super::probe_history::{ProbeHistory, ProbeSummary};
+
+/// A longer silence on both streams from a peer is an outage, because even an idle one has
+/// heartbeats.
+const CONTACT_GAP_MAX: Duration = STREAM_HEARTBEAT.saturating_add(Duration::from_millis(500));
 
 /// The current health and traffic counters of the link to one peer. All tasks that serve the link
 /// share this value.
@@ -29,10 +34,25 @@ pub(crate) struct Status {
 #[derive(Debug, Default)]
 struct LinkHealth {
     active_since: Option<Instant>,
+    contact: Option<Contact>,
     round_trip: Option<Duration>,
     probes: u64,
     healthy: bool,
     history: ProbeHistory,
+}
+
+/// The latest period in which the peer's streams have delivered data without an outage.
+#[derive(Clone, Copy, Debug)]
+struct Contact {
+    first: Instant,
+    last: Instant,
+}
+
+impl LinkHealth {
+    fn in_contact_since(&self, now: Instant) -> Option<Instant> {
+        let contact = self.contact.filter(|it| now <= it.last + CONTACT_GAP_MAX);
+        contact.map(|it| it.first)
+    }
 }
 
 /// A point-in-time copy of the connection status and traffic counters for one peer. Used for
@@ -110,6 +130,18 @@ impl Status {
         }
     }
 
+    /// Records that one of the peer's streams has delivered data.
+    pub(super) fn record_contact(&self, now: Instant) {
+        let mut link = self.lock();
+        let first = link.in_contact_since(now).unwrap_or(now);
+        link.contact = Some(Contact { first, last: now });
+    }
+
+    /// Returns how long the peer's streams have delivered data without an outage.
+    pub(super) fn contact_duration(&self, now: Instant) -> Duration {
+        now - self.lock().in_contact_since(now).unwrap_or(now)
+    }
+
     pub(crate) fn record_probe(&self, round_trip: Option<Duration>) {
         let mut link = self.lock();
         link.healthy = round_trip.is_some();
@@ -154,5 +186,32 @@ impl Status {
     fn lock(&self) -> MutexGuard<'_, LinkHealth> {
         // Poisoning is harmless: the fields are independent values.
         self.link.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the duration of the contact after 5 s, if data has arrived at `times_ms`.
+    fn contact_ms(times_ms: &[u64]) -> u128 {
+        let (status, start) = (Status::new(MemberId(2), Arc::default()), Instant::now());
+        let at = |ms| start + Duration::from_millis(ms);
+        for &time in times_ms {
+            status.record_contact(at(time));
+        }
+        status.contact_duration(at(5000)).as_millis()
+    }
+
+    #[test]
+    fn heartbeats_of_an_idle_stream_keep_up_the_contact() {
+        assert_eq!(contact_ms(&[0, 1667, 3334]), 5000);
+    }
+
+    #[test]
+    fn outage_ends_the_contact_even_if_it_is_interrupted_or_over() {
+        assert_eq!(contact_ms(&[]), 0);
+        assert_eq!(contact_ms(&[0, 900]), 0);
+        assert_eq!(contact_ms(&[0, 900, 4000]), 1000);
     }
 }
