@@ -66,12 +66,7 @@ async fn invalid_peer_responses_only_mark_the_peer_unreachable() {
 
 #[tokio::test]
 async fn silent_peer_becomes_inactive() {
-    let config = TransportConfig {
-        read_timeout: Duration::from_millis(50),
-        ..config()
-    };
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let one = Member::serve(MemberId(1), CLUSTER, listener, config);
+    let one = member_with_short_read_timeout().await;
     let two = MemberId(2);
     let fake_peer = one.set_fake_peer(two).await;
     // Play the peer: accept the member's requests for the msgapp and message streams, and then send
@@ -93,12 +88,7 @@ async fn silent_peer_becomes_inactive() {
 
 #[tokio::test]
 async fn silent_stream_also_ends_the_stream_in_the_other_direction() {
-    let config = TransportConfig {
-        read_timeout: Duration::from_millis(50),
-        ..config()
-    };
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let one = Member::serve(MemberId(1), CLUSTER, listener, config);
+    let one = member_with_short_read_timeout().await;
     let fake_peer = one.set_fake_peer(MemberId(2)).await;
     let mut outbound = open_stream_as_member_2(&one, "message").await;
     let accept_silently = async {
@@ -125,12 +115,7 @@ async fn silent_stream_also_ends_the_stream_in_the_other_direction() {
 
 #[tokio::test]
 async fn silent_append_stream_leaves_the_other_direction_open() {
-    let config = TransportConfig {
-        read_timeout: Duration::from_millis(50),
-        ..config()
-    };
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let one = Member::serve(MemberId(1), CLUSTER, listener, config);
+    let one = member_with_short_read_timeout().await;
     let fake_peer = one.set_fake_peer(MemberId(2)).await;
     let _outbound = open_stream_as_member_2(&one, "msgapp").await;
     // The member dials again only after it has handled the previous timeout.
@@ -144,6 +129,15 @@ async fn silent_append_stream_leaves_the_other_direction_open() {
         open.push(stream);
     }
     assert!(one.transport.statuses()[0].streams[0]);
+}
+
+async fn member_with_short_read_timeout() -> Member {
+    let config = TransportConfig {
+        read_timeout: Duration::from_millis(50),
+        ..config()
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    Member::serve(MemberId(1), CLUSTER, listener, config)
 }
 
 async fn open_stream_as_member_2(one: &Member, name: &str) -> TcpStream {
