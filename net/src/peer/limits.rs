@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+pub use quorate_core::decisions::timeouts::{IO_TIMEOUT, STREAM_HEARTBEAT};
+
 /// Maximum number of messages in one send queue. Further messages are dropped and the peer is
 /// reported unreachable. Same as in etcd.
 pub const SEND_QUEUE_MESSAGES_MAX: usize = 4096;
@@ -55,14 +57,6 @@ pub(crate) const WRITE_BATCH_BYTES: usize = 256 << 10;
 
 /// Number of bytes that a stream reader buffers before it decodes and delivers the messages.
 pub(crate) const READ_BATCH_BYTES: usize = 1 << 20;
-
-/// Default timeout for a read or write that makes no progress, after which the connection is
-/// considered dead. Also the time allowed for a response to start. Same as in etcd.
-pub const IO_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Heartbeat interval of a stream. Heartbeats keep an idle stream from reaching the reader's
-/// [`IO_TIMEOUT`].
-pub const STREAM_HEARTBEAT: Duration = Duration::from_nanos(5_000_000_000 / 3);
 
 /// Interval between attempts to open a stream, once the exponential backoff has reached its cap.
 pub(crate) const REDIAL_INTERVAL: Duration = Duration::from_millis(100);

@@ -28,10 +28,10 @@ pub use self::real::SocketFile;
 pub use self::runtime::bind_tcp;
 pub use self::runtime::shutdown_write;
 pub use self::runtime::{
-    Bound, Detached, Executor, JoinSet, TcpListener, TcpStream, Timer, attach, detach,
+    Bound, Detached, Executor, JoinSet, TcpListener, TcpStream, Timer, attach, detach, dial_from,
     limit_unsent_bytes, timeout_at,
 };
-pub(crate) use self::runtime::{MovableStream, dial_from, dial_unix, dial_unix_name};
+pub(crate) use self::runtime::{MovableStream, dial_unix, dial_unix_name};
 #[cfg(madsim)]
 pub(crate) use self::simulated as runtime;
 pub(crate) use self::socket::BoxedStream;

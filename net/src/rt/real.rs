@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::{io, net};
 
 pub use hyper_util::rt::{TokioExecutor as Executor, TokioTimer as Timer};
-pub(crate) use quorate_client::socket::dial_from;
+pub use quorate_client::socket::dial_from;
 pub use tokio::net::{TcpListener, TcpStream};
 use tokio::net::{UnixListener, UnixStream};
 pub use tokio::task::JoinSet;

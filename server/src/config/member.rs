@@ -5,7 +5,9 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_core::decisions::clients::LeaderWatch;
 use quorate_core::decisions::policy::Policies;
+use quorate_core::decisions::timeouts;
 use quorate_core::state::apply::v2_data::V2Policy;
 use quorate_etcd_cli::go::duration;
 use quorate_net::peer::limits;
@@ -313,7 +315,7 @@ impl Config {
 
     /// Returns the request timeout: 5 s for queueing and disk I/O, plus two election timeouts.
     pub fn request_timeout(&self) -> Duration {
-        Duration::from_secs(5) + 2 * self.election_timeout()
+        timeouts::request(self.election_timeout())
     }
 
     /// Returns the minimum lease TTL in seconds: 1.5 election timeouts, rounded up.
@@ -326,7 +328,7 @@ impl Config {
     /// Returns how long the member may be without a leader before it cancels watches that require a
     /// leader.
     pub(crate) fn leader_loss_timeout(&self) -> Duration {
-        3 * self.election_timeout()
+        LeaderWatch::ELECTIONS * self.election_timeout()
     }
 
     /// Returns the effective `--replace-members-after`. `quorate_core::decisions::policy` waits for at least

@@ -18,9 +18,9 @@ mod tests;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_core::decisions::timeouts;
 use quorate_net::rt::{self, ConnectionPermit, Detached, JoinSet, Remote};
 use tokio::sync::{mpsc, watch};
 use tracing::warn;
@@ -30,9 +30,6 @@ use crate::event_loop::{self, EventLoop, TlsSession, scheduler};
 use crate::host::priority::ThreadPriority;
 use crate::host::{self, Runtime, Thread};
 use crate::services::Services;
-
-/// How long to wait for connections to close at shutdown.
-const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The capacity of each IO thread's queue of accepted connections. Further connections wait in the
 /// kernel's listen backlog, where they cost the least.
@@ -240,7 +237,7 @@ async fn serve_connections(
     let drained = async { while tasks.join_next().await.is_some() {} };
     // Wait for the open connections to finish, and drop those that remain after the timeout. The
     // timeout is needed because a watch stream never finishes on its own.
-    let _ = tokio::time::timeout(CLOSE_TIMEOUT, drained).await;
+    let _ = tokio::time::timeout(timeouts::DRAIN_AT_STOP, drained).await;
 }
 
 /// Decrements the thread's connection count when the connection ends.

@@ -3,8 +3,8 @@
 //! Certificate verification is implemented in the `net` crate.
 
 use std::net::IpAddr;
-use std::time::Duration;
 
+use quorate_core::decisions::timeouts;
 use quorate_net::peer::{PeerTls, TransportConfig};
 use quorate_net::tls::TlsError;
 use tracing::{info, warn};
@@ -16,7 +16,7 @@ use crate::config::{Config, texts};
 /// Returns the settings of peer connections: timeouts, local address and TLS.
 pub(crate) fn transport_config(config: &Config) -> Result<TransportConfig, StartError> {
     Ok(TransportConfig {
-        dial_timeout: Duration::from_secs(1) + config.election_timeout(),
+        dial_timeout: timeouts::peer_dial(config.election_timeout()),
         read_timeout: config.raft_read_timeout,
         write_timeout: config.raft_write_timeout,
         local_address: local_address(config),
@@ -82,6 +82,8 @@ fn tls(config: &Config) -> Result<PeerTls, TlsError> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]

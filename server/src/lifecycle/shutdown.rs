@@ -6,6 +6,7 @@
 use std::time::{Duration, Instant};
 
 use quorate_backup::Moment;
+use quorate_core::decisions::timeouts;
 use quorate_core::files::checkpoint;
 use quorate_core::primitives::types::Index;
 use quorate_core::protocol::interface::{Request, Response};
@@ -18,10 +19,6 @@ use crate::host::SharedDisk;
 
 /// The time after which a process that is still shutting down is forced to exit.
 pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How long a leader tries to transfer leadership. If that fails, the other members hold an
-/// election.
-const TRANSFER_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// How long to wait for the final checkpoint. Abandoning it is safe because the WAL has every
 /// entry.
@@ -93,7 +90,7 @@ async fn write_checkpoint(event_loop: &EventLoop, limit: Duration) -> Option<Ind
 async fn transfer_leadership(event_loop: &EventLoop) {
     info!("leadership transfer starting");
     let transfer = event_loop.request(Request::TransferLeader(None));
-    match timeout(TRANSFER_TIMEOUT, transfer).await {
+    match timeout(timeouts::TRANSFER_AT_STOP, transfer).await {
         Ok(Ok(_)) => info!("leadership transfer finished"),
         Ok(Err(error)) => warn!(error = %error, "leadership transfer failed"),
         Err(_) => warn!("leadership transfer failed: timed out"),

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use quorate_core::decisions::clients::LeaderWatch;
+
 /// The maximum number of IO threads. Benchmarks showed no gain from more.
 const IO_THREADS_MAX: usize = 4;
 
@@ -61,7 +63,7 @@ impl Limits {
 
     /// Returns Raft's election timeout, from which `leader_loss` is derived.
     pub(crate) fn election_timeout(&self) -> Duration {
-        self.leader_loss / 3
+        self.leader_loss / LeaderWatch::ELECTIONS
     }
 
     /// Returns the write timeout. A client is disconnected if data is waiting to be sent to it and

@@ -139,6 +139,11 @@ impl Node {
         self.cx.consensus.wants_checkpoint()
     }
 
+    /// The leader, as far as this member knows.
+    pub fn leader(&self) -> Option<MemberId> {
+        self.cx.consensus.leader()
+    }
+
     /// Whether this member is the leader.
     pub fn is_leader(&self) -> bool {
         self.cx.consensus.is_leader()

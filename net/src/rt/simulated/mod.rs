@@ -76,7 +76,7 @@ pub async fn bind_tcp(host_port: &str, _: ListenOptions) -> io::Result<Bound> {
 }
 
 /// Connects to `host:port`. Fails if `local` is set, because madsim cannot choose a source address.
-pub(crate) async fn dial_from(local: Option<IpAddr>, address: &str) -> io::Result<TcpStream> {
+pub async fn dial_from(local: Option<IpAddr>, address: &str) -> io::Result<TcpStream> {
     match local {
         Some(_) => Err(io::ErrorKind::Unsupported.into()),
         None => TcpStream::connect(address).await,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, Stream, StreamExt as _};
+use quorate_core::decisions::clients::KeepAliveStream;
 use quorate_core::primitives::types::LeaseId;
 use quorate_core::protocol::interface::{Request as NodeRequest, Response as NodeResponse};
 use quorate_core::state::auth::{Identity, Rules};
@@ -65,8 +66,8 @@ impl lease_server::Lease for Api {
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let on_outage = OnOutage::RequireLeader.if_requested(request.metadata().as_ref());
         let can_move = divert::reopens_streams(request.metadata().as_ref());
-        // `KeepAliveOnce` requires no leader, and etcd rejects a stream that arrives without one.
-        let is_session = on_outage != OnOutage::Wait && self.state().leader().is_some();
+        let has_leader = self.state().leader().is_some();
+        let kind = KeepAliveStream::new(on_outage != OnOutage::Wait, has_leader);
         let caller = self.caller(&request);
         let trace = TraceContext::of(&request);
         let state = Arc::clone(self.state());
@@ -88,7 +89,7 @@ impl lease_server::Lease for Api {
                 tokio::select! {
                     biased;
                     renewed = renew_as(&caller, request.id, header) => renewed.map(Some),
-                    () = divert::renewal_stuck(caller.state(), is_session), if can_move => Ok(None),
+                    () = divert::renewal_stuck(caller.state(), kind), if can_move => Ok(None),
                     () = divert::login_missing(&caller), if can_move => Ok(None),
                 }
             }

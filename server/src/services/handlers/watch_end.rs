@@ -5,11 +5,12 @@
 //! disturbed by it.
 
 use http::HeaderMap;
+use quorate_core::decisions::clients::Library;
 use quorate_net::grpc::metadata;
 use tonic::Status;
 
 use crate::services::pipeline::caller::GATEWAY_KEY;
-use crate::services::pipeline::divert::{Library, library};
+use crate::services::pipeline::divert::library;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StreamEnd {

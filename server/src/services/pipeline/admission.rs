@@ -1,9 +1,8 @@
 //! The protocol checks that run for every gRPC call before its message is decoded. Load is not among
 //! them: a call waits for each resource that it needs (see [`crate::admission`]).
 
-use std::time::Duration;
-
 use http::{HeaderMap, HeaderValue, Response};
+use quorate_core::decisions::clients;
 use quorate_core::primitives::error::RequestError;
 use quorate_net::grpc::metadata;
 use tonic::body::Body;
@@ -35,20 +34,10 @@ pub(crate) fn admit(
     Ok(())
 }
 
-/// Returns whether a call that requires a leader should wait for one instead of failing, because it
-/// might not have failed on etcd.
 fn awaits_leader(state: &ServerState, rpc: Option<Rpc>, headers: &HeaderMap) -> bool {
-    let availability = state.availability().get();
-    let grace = if rpc == Some(Rpc::LeaseKeepAlive) && divert::reopens_streams(headers) {
-        // The stream may replace a diverted one, which etcd would have kept open for this long.
-        state.limits.leader_loss
-    } else if availability.condition.can_serve() {
-        // The member may have dropped its leader for an early election or an automatic transfer.
-        state.limits.election_timeout()
-    } else {
-        Duration::ZERO
-    };
-    availability.leaderless_for.is_some_and(|it| it < grace)
+    let is_movable = rpc == Some(Rpc::LeaseKeepAlive) && divert::reopens_streams(headers);
+    let election = state.limits.election_timeout();
+    clients::awaits_leader(&state.availability().get(), is_movable, election)
 }
 
 /// Returns whether the client set the `hasleader` metadata. Such a client wants an error, rather
@@ -102,6 +91,8 @@ fn too_large_decompressed_message(original: &HeaderValue) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use tonic::{Code, Status};
 
     use super::*;

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use http::{Extensions, HeaderMap, HeaderValue};
+use quorate_core::decisions::clients::Library;
 use quorate_core::primitives::error::RequestError;
 use quorate_core::primitives::types::{Index, LeaseId};
 use quorate_core::protocol::interface::{Request as NodeRequest, Response as NodeResponse};
@@ -15,7 +16,7 @@ use quorate_core::state::auth::{Identity, Rules};
 use quorate_net::grpc::metadata;
 use tonic::Status;
 
-use super::divert::{Library, library};
+use super::divert::library;
 use super::{OrStatus as _, mismatch_error, request_stats, status};
 use crate::admission::accounting;
 use crate::auth::TokenLookup;

@@ -18,23 +18,12 @@
 //! for a new stream fails.
 
 use http::HeaderMap;
+use quorate_core::decisions::clients::{GO_CLIENT_RETRY, KeepAliveStream, Library};
 use quorate_net::grpc::metadata;
 use tonic::Status;
 
 use super::caller::Caller;
 use crate::state::ServerState;
-
-/// The Go client takes this message as proof that a write was not sent (`isSafeRetryMutableRPC`).
-pub(crate) const GO_CLIENT_RETRY: &str = "there is no connection available";
-
-/// A client library that can safely repeat a write on another member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Library {
-    /// etcd's Go client, which retries many times.
-    EtcdGo,
-    /// grpc-java, which retries once.
-    GrpcJava,
-}
 
 /// Returns whether the client reopens a failed keep-alive stream without reporting an error to the
 /// application.
@@ -42,27 +31,15 @@ pub(crate) fn reopens_streams(headers: &HeaderMap) -> bool {
     library(headers) == Some(Library::EtcdGo)
 }
 
-/// Completes once a pending lease renewal should move to another member. A renewal needs only a
-/// path to the leader, so it can succeed on a member that cannot serve other calls.
-///
-/// The stream of a session must not keep more leases alive than on etcd. Watches do not move, so a
-/// lock waiter that kept its lease would get the lock without knowing, and block the whole queue.
-pub(crate) async fn renewal_stuck(state: &ServerState, is_session: bool) {
+/// Completes once a pending lease renewal on `stream` should move to another member.
+pub(crate) async fn renewal_stuck(state: &ServerState, stream: KeepAliveStream) {
     let (availability, election) = (state.availability(), state.limits.election_timeout());
-    if is_session && state.leader() != Some(state.member) {
+    if !stream.may_move(state.leader() == Some(state.member)) {
         return std::future::pending().await;
     }
     loop {
         availability.wait_for_serving(false).await;
-        let delay = match state.leader() {
-            // An etcd leader renews without a quorum until it steps down, and ends the stream at
-            // least two election timeouts later. Noticing the outage has taken the first of them.
-            _ if is_session => election,
-            // This covers two round trips to a leader.
-            Some(_) => election / 4,
-            // This only paces `KeepAliveOnce`, which retries without backoff.
-            None => election / 20,
-        };
+        let delay = stream.move_delay(state.leader().is_some(), election);
         let recovered = tokio::time::timeout(delay, availability.wait_for_serving(true));
         if recovered.await.is_err() {
             return;

@@ -4,9 +4,9 @@
 //! A request never waits for a former leader: it moves to the new leader as soon as one is known.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use http::{HeaderValue, StatusCode};
+use quorate_core::decisions::timeouts;
 use quorate_core::primitives::error::RequestError;
 use quorate_core::primitives::types::{LeaseId, MemberId};
 use quorate_core::protocol::interface::{Request, Response};
@@ -18,9 +18,6 @@ use tracing::debug;
 use super::mismatch_error;
 use crate::event_loop::EventLoop;
 use crate::state::ServerState;
-
-/// The delay between attempts while there is no leader or the leader is unreachable, as in etcd.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Renews a lease and returns its granted TTL, or 0 if the lease is unknown or expired.
 pub(crate) async fn renew(event_loop: &EventLoop, id: LeaseId) -> Result<i64, RequestError> {
@@ -187,7 +184,7 @@ where
                 RequestError::Timeout
             });
         }
-        sleep(RETRY_DELAY).await;
+        sleep(timeouts::FORWARD_RETRY).await;
     }
 }
 

@@ -5,15 +5,13 @@ use std::sync::Arc;
 
 use futures_util::stream::{self, Stream, StreamExt as _};
 use http::HeaderMap;
+use quorate_core::decisions::clients::LeaderWatch;
 use quorate_core::machine::node::space::plan::SpaceState;
 use quorate_core::primitives::error::RequestError;
 use tonic::Status;
 
 use super::{admission, status};
 use crate::state::ServerState;
-
-/// The number of times that a stream checks for a leader during one `leader_loss` timeout.
-const CHECKS_PER_TIMEOUT: u32 = 3;
 
 /// The response stream of a streaming RPC.
 pub(crate) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -80,26 +78,17 @@ fn until<T: Send + 'static>(
 /// Completes once this member has had no leader for most of `limits.leader_loss`. If the stream
 /// `needs_entries`, a leader counts only while the member has space for them.
 async fn leader_lost(state: &ServerState, needs_entries: bool) {
-    let interval = state.limits.leader_loss / CHECKS_PER_TIMEOUT;
-    let mut early_elections = state.availability().get().early_elections;
-    let mut misses = 0;
-    while misses < CHECKS_PER_TIMEOUT {
-        tokio::time::sleep(interval).await;
+    let election = state.limits.election_timeout();
+    let mut watch = LeaderWatch::new(election, state.availability().get().early_elections);
+    let mut next_check = Some(election);
+    while let Some(delay) = next_check {
+        tokio::time::sleep(delay).await;
         let availability = state.availability().get();
-        let is_early = early_elections != availability.early_elections;
-        early_elections = availability.early_elections;
         // etcd exits on a full disk, which ends its watches, but keeps them while a disk hangs.
         let is_full =
             availability.is_left_behind && state.vitals.space.status().state != SpaceState::Normal;
-        if state.leader().is_some() && !(needs_entries && is_full) {
-            misses = 0;
-            continue;
-        }
-        if is_early && misses == 0 {
-            // etcd keeps a dead leader for one to two election timeouts.
-            tokio::time::sleep(interval * 3 / 2).await;
-        }
-        misses += 1;
+        let has_leader = state.leader().is_some() && !(needs_entries && is_full);
+        next_check = watch.check(has_leader, availability.early_elections);
     }
 }
 

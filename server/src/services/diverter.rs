@@ -1,13 +1,12 @@
 //! Diverts unary calls before they are routed. `pipeline::divert` explains how.
 
-mod retries;
-
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, Request};
+use quorate_core::decisions::clients::{Fingerprint, GO_CLIENT_RETRY, Library, Retries};
 use quorate_core::store::request::{is_read_only, is_serializable};
 use quorate_net::grpc::{deadline, metadata};
 use quorate_proto::etcdserverpb as pb;
@@ -15,11 +14,10 @@ use quorate_proto::read::decode;
 use tonic::Status;
 use tonic::body::Body;
 
-use self::retries::{Fingerprint, Retries};
 use super::Services;
 use super::pipeline::admission::requires_leader;
 use super::pipeline::caller::Caller;
-use super::pipeline::divert::{GO_CLIENT_RETRY, Library, library};
+use super::pipeline::divert::library;
 use super::pipeline::txn_decoding::{self, DecodedTxn};
 use super::unary::{self, Reply, RequestBody};
 use crate::host::clock::stopwatch;

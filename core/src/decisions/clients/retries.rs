@@ -25,15 +25,16 @@ const STUCK_AFTER: Duration = Duration::from_millis(300);
 
 /// The properties that all attempts of a call share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Fingerprint {
-    pub(super) hash: u64,
+pub struct Fingerprint {
+    /// A hash of the method and the request.
+    pub hash: u64,
     /// Zero for a call without a deadline.
-    pub(super) deadline: Duration,
+    pub deadline: Duration,
 }
 
 /// The recently rejected calls of one connection.
 #[derive(Debug, Default)]
-pub(super) struct Retries {
+pub struct Retries {
     rejected: BTreeMap<Fingerprint, Rejected>,
     sweep_at: Duration,
 }
@@ -47,7 +48,7 @@ struct Rejected {
 
 impl Retries {
     /// Records a call, and returns whether to reject it.
-    pub(super) fn rejects(&mut self, now: Duration, library: Library, call: Fingerprint) -> bool {
+    pub fn rejects(&mut self, now: Duration, library: Library, call: Fingerprint) -> bool {
         if now >= self.sweep_at {
             self.sweep_at = now + MEMORY / 10;
             self.rejected.retain(|_, it| now < it.expires_at);
