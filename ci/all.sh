@@ -46,6 +46,7 @@ check full simulations   injected-bugs      ci/simulations/injected-bugs.sh
 check full simulations   model              ci/simulations/model.sh
 check full simulations   long-simulation    with_release_simulator ci/simulations/long-simulation.sh
 check full simulations   server-simulation  ci/simulations/server-simulation.sh
+check full simulations   calibration        ci/simulations/calibration.sh
 check full simulations   coverage           ci/simulations/coverage.sh
 check full compatibility documented-bugs    with_release_simulator with_test_build ci/compatibility/documented.sh injected_bugs
 check full compatibility upgrade            with_test_build ci/compatibility/upgrade.sh

@@ -37,6 +37,7 @@
 pub mod case;
 pub mod embedded;
 pub mod engine;
+pub mod go_client;
 pub mod oracle;
 mod properties;
 pub mod report;

@@ -6,6 +6,7 @@
 //
 // With -load, it measures throughput and latency instead, for `quorate-bench compare --go-client`.
 // With -nodes, it emulates the API servers of a Kubernetes cluster, for `quorate-bench kubernetes`.
+// With -traffic, it sends the traffic of a scenario, for `quorate-sim-real calibrate`.
 package main
 
 import (
@@ -83,6 +84,10 @@ type outcome struct {
 
 func main() {
 	flag.Parse()
+	if *traffic {
+		runTraffic()
+		return
+	}
 	if *endpointList == "" || *prefix == "" {
 		log.Fatal("set -endpoints and -prefix")
 	}

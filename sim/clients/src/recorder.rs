@@ -89,7 +89,12 @@ impl HistoryRecorder {
 
     /// Returns a model of etcd's Go client for `urls` that has the recorder's credentials.
     pub fn go_client(&self, urls: &[String], window_bytes: u32) -> go::Client {
-        go::Client::new(urls, self.user.clone(), window_bytes)
+        go::Client::new(
+            urls,
+            self.user.clone(),
+            window_bytes,
+            go::DialOptions::default(),
+        )
     }
 
     /// Returns the nanoseconds elapsed since the recorder was created.

@@ -4,18 +4,21 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
+use quorate_sim::engine::run::missed_bound;
 use quorate_sim::oracle::history::write_line;
 use quorate_sim::report::comparison::Figures;
 use quorate_sim::report::page::{self, Findings, HtmlReport};
+use quorate_sim::scenario::Scenario;
 use quorate_sim_real::network;
 use quorate_sim_real::world::{
     RunConfig, RunResult, SupportedScenario, omissions, run, run_upgrade,
 };
 use serde_json::{Value, json};
 
-use crate::comparison::ENCODED_FIGURES;
 use crate::source::Source;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -34,10 +37,51 @@ pub(crate) struct SingleRun {
     /// Server binary to upgrade from and to roll back to.
     #[arg(long)]
     pub(crate) upgrade_from: Option<PathBuf>,
+    /// A build of e2e/bench/go-client that sends the traffic.
+    #[arg(long)]
+    pub(crate) go_client: Option<PathBuf>,
+}
+
+/// The field in which a child passes its figures to its parent. Users never see it.
+const ENCODED_FIGURES: &str = "encoded_figures";
+
+/// The result of a run in a child process.
+pub(crate) struct ChildResult {
+    pub(crate) report: Value,
+    pub(crate) figures: Option<Figures>,
+}
+
+/// Executes `runs`, `jobs` at a time. `on_finish` gets the index and the report of each.
+pub(crate) fn run_all(
+    runs: &[SingleRun],
+    jobs: u64,
+    on_finish: impl Fn(usize, &mut Value) + Sync,
+) -> Vec<ChildResult> {
+    let results = Vec::from_iter(runs.iter().map(|_| OnceLock::new()));
+    let next = AtomicUsize::new(0);
+    let work = || {
+        let indexes = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+        for index in indexes.take_while(|index| *index < runs.len()) {
+            let started = Instant::now();
+            let mut report = run_child(&runs[index]);
+            report["seconds"] = json!(started.elapsed().as_secs_f64());
+            let figures = report
+                .as_object_mut()
+                .and_then(|it| it.remove(ENCODED_FIGURES));
+            let figures = figures.and_then(|it| serde_json::from_value(it).ok());
+            on_finish(index, &mut report);
+            results[index].get_or_init(|| ChildResult { report, figures });
+        }
+    };
+    std::thread::scope(|scope| (0..jobs).for_each(|_| drop(scope.spawn(work))));
+    results
+        .into_iter()
+        .filter_map(OnceLock::into_inner)
+        .collect()
 }
 
 /// Executes the run in a child process and returns the child's JSON report.
-pub(crate) fn run_child(single_run: &SingleRun) -> Value {
+fn run_child(single_run: &SingleRun) -> Value {
     let failed =
         |message: String| json!({"verdict": "fail", "checker": "process", "message": message});
     let binary = match std::env::current_exe() {
@@ -55,6 +99,9 @@ pub(crate) fn run_child(single_run: &SingleRun) -> Value {
     if let Some(old_binary) = &single_run.upgrade_from {
         command.arg("--upgrade-from").arg(old_binary);
     }
+    if let Some(go_client) = &single_run.go_client {
+        command.arg("--go-client").arg(go_client);
+    }
     let output = match command.output() {
         Ok(output) => output,
         Err(error) => return failed(error.to_string()),
@@ -66,7 +113,7 @@ pub(crate) fn run_child(single_run: &SingleRun) -> Value {
 }
 
 impl SingleRun {
-    /// Executes the run in this process. Returns `true` if no property was violated.
+    /// Executes the run in this process. Returns whether it has passed.
     pub(crate) fn run(&self) -> Result<bool, String> {
         network::enter()?;
         let source = Source::from_file(&self.scenario)?;
@@ -81,6 +128,7 @@ impl SingleRun {
             scenario: scenario_setup,
             binary: self.binary.clone(),
             safety_max: self.cut.map(Duration::from_secs),
+            go_client: self.go_client.clone(),
             directory: directory.path().to_path_buf(),
         };
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -94,12 +142,15 @@ impl SingleRun {
         fs::create_dir_all(&self.out).map_err(fail)?;
         // Save the server logs even if the run failed to produce a result.
         copy_logs(directory.path(), &self.out).map_err(fail)?;
-        let result = result?;
+        let mut result = result?;
+        let bounded = source.scenario().filter(|it| checks_bounds(it, self.cut));
+        let measured = bounded.zip(result.availability.as_ref());
+        result.missed_bound = measured.and_then(|(scenario, seen)| missed_bound(scenario, seen));
         let page = self
             .write_artifacts(&source, &config.scenario, &result)
             .map_err(fail)?;
         println!("{}", summary_json(&result, &config.scenario, &page));
-        Ok(result.violation.is_none())
+        Ok(result.failure().is_none())
     }
 
     /// Writes the client history and the HTML report, and returns the report's path.
@@ -150,6 +201,12 @@ impl SingleRun {
     }
 }
 
+/// Returns whether real processes can decide the bounds of `scenario`. They only approximate a
+/// `[[load]]`, and a run that is `cut` short may end before its outage.
+pub(crate) fn checks_bounds(scenario: &Scenario, cut: Option<u64>) -> bool {
+    cut.is_none() && !scenario.bounds_load()
+}
+
 fn copy_logs(from: &Path, to: &Path) -> std::io::Result<()> {
     for file in fs::read_dir(from)? {
         let path = file?.path();
@@ -163,7 +220,10 @@ fn copy_logs(from: &Path, to: &Path) -> std::io::Result<()> {
 }
 
 fn summary_json(result: &RunResult, scenario_setup: &SupportedScenario, page: &Path) -> Value {
-    let violation = result.violation.as_ref();
+    let (failure, figures) = (
+        result.failure(),
+        result.availability.as_ref().map(Figures::of),
+    );
     let facts = result.facts.iter().filter(|(_, count)| *count > 0);
     let counts = result.own.0.iter().map(|(name, count)| (*name, *count));
     let facts: std::collections::BTreeMap<_, _> = facts.chain(counts).collect();
@@ -171,10 +231,10 @@ fn summary_json(result: &RunResult, scenario_setup: &SupportedScenario, page: &P
         json!({"switches": it.switches, "mixed_probes": it.mixed_probes, "snapshot": it.snapshot})
     });
     json!({
-        "verdict": if violation.is_none() { "pass" } else { "fail" },
-        "checker": violation.map(|violation| violation.property()),
-        "anomaly": result.failure().map(|it| it.anomaly().to_owned()),
-        "message": violation.map(|violation| &violation.detail),
+        "verdict": if failure.is_none() { "pass" } else { "fail" },
+        "checker": failure.as_ref().map(|it| &it.checker),
+        "anomaly": failure.as_ref().map(|it| it.anomaly()),
+        "message": failure.as_ref().map(|it| &it.message),
         "calls": result.calls.0,
         "answered": result.calls.1,
         "watched": result.watched,
@@ -183,8 +243,8 @@ fn summary_json(result: &RunResult, scenario_setup: &SupportedScenario, page: &P
         "faults": result.faults,
         "injected": result.injected,
         "upgrade": upgrade,
-        "figures": result.figures.as_ref().map(Figures::to_json),
-        ENCODED_FIGURES: result.figures.as_ref().map(Figures::encode),
+        "figures": figures.as_ref().map(Figures::to_json),
+        ENCODED_FIGURES: figures,
         "remarks": scenario_setup.remarks,
         "page": page,
     })

@@ -1,18 +1,17 @@
 //! The command line of `quorate-sim-real`. Each run gets its own process and namespaces.
 //!
-//! Exit codes: 0 if all runs pass, 1 if a property is violated, and 2 for a usage error or a
-//! machine that cannot run the scenarios.
+//! Exit codes: 0 if all runs pass, 1 if a property is violated or a bound is missed, and 2 for a
+//! usage error or a machine that cannot run the scenarios.
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::{Parser, Subcommand};
-use quorate_sim::engine::run::{catch_panics, run_at_most};
+use quorate_sim::engine::run::{catch_panics, missed_bound, run_at_most};
 use quorate_sim::report::comparison::Figures;
 use quorate_sim::scenario::coverage::FaultCoverage;
 use quorate_sim_real::network;
@@ -20,8 +19,9 @@ use quorate_sim_real::server::Server;
 use quorate_sim_real::world::{check_upgrade, omissions};
 use serde_json::{Value, json};
 
-use crate::child::{SingleRun, run_child};
-use crate::comparison::{Comparison, take_figures};
+use crate::calibration::Calibrate;
+use crate::child::{ChildResult, SingleRun, checks_bounds, run_all};
+use crate::comparison::Comparison;
 use crate::source::Source;
 use crate::table::{Cell, Row, describe, print};
 
@@ -47,6 +47,9 @@ struct Arguments {
 enum CliCommand {
     /// Run scenarios both in simulation and against real processes, and print a table of results.
     Run(Run),
+    /// Compare the simulator's figures with real processes and etcd's Go client, for every fault
+    /// that the production base accepts.
+    Calibrate(Calibrate),
     /// Run one seed of one scenario in this process, and print the result as JSON.
     #[command(hide = true)]
     One(SingleRun),
@@ -73,6 +76,10 @@ struct Run {
     /// during the faults. The faults repeat until the rollback is complete.
     #[arg(long, value_name = "PATH")]
     upgrade_from: Option<PathBuf>,
+    /// Send the [[traffic]] through this build of e2e/bench/go-client, and not through a model of
+    /// etcd's Go client.
+    #[arg(long, value_name = "PATH")]
+    go_client: Option<PathBuf>,
     /// Stop the workload and faults after this many seconds.
     #[arg(long, value_name = "SECONDS")]
     cut: Option<u64>,
@@ -90,6 +97,7 @@ struct Run {
 pub(crate) fn main() -> ExitCode {
     let result = match Arguments::parse().command {
         CliCommand::Run(run) => run.run(),
+        CliCommand::Calibrate(calibrate) => calibrate.run(),
         CliCommand::One(single_run) => single_run.run(),
     };
     match result {
@@ -113,7 +121,7 @@ impl Run {
         for source in &sources {
             let warnings = source
                 .scenario()
-                .map(|it| it.warnings(self.seeds(source), false));
+                .map(|it| it.warnings(self.seeds(source), checks_bounds(it, self.cut)));
             warnings.iter().flatten().for_each(|it| eprintln!("{it}"));
         }
         let cases: Vec<_> = sources
@@ -125,12 +133,7 @@ impl Run {
             .map(|(source, seed)| self.row(source, *seed))
             .collect();
         if rows.iter().any(|row| row.skipped.is_none()) {
-            network::check().map_err(|error| {
-                format!(
-                    "cannot create the network namespaces that real processes need; run as root or enable \
-                     unprivileged user namespaces: {error}"
-                )
-            })?;
+            check_namespaces()?;
         } else if let (Some(_), Some(row)) = (&self.upgrade_from, rows.first()) {
             let (name, seed) = (&row.name, row.seed);
             let reason = row.skipped.as_deref().unwrap_or_default();
@@ -147,34 +150,27 @@ impl Run {
         catch_panics();
         for (row, (source, seed)) in rows.iter_mut().zip(&cases) {
             if row.skipped.is_none() {
-                row.cells.push(simulate(source, *seed));
+                row.cells.push(simulate(source, *seed, self.cut));
             }
         }
-        let started = Instant::now();
-        let (next, finished) = (AtomicUsize::new(0), AtomicUsize::new(0));
-        let reports = vec![OnceLock::new(); runs.len()];
-        std::thread::scope(|scope| {
-            for _ in 0..self.jobs {
-                scope.spawn(|| {
-                    let indexes = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-                    for index in indexes.take_while(|index| *index < runs.len()) {
-                        let (row, server) = &runs[index];
-                        let mut report =
-                            self.run_on_server(cases[*row].0, &rows[*row], &servers[*server]);
-                        let figures = take_figures(&mut report);
-                        let count = finished.fetch_add(1, Ordering::Relaxed) + 1;
-                        print_progress(&report, count, runs.len(), started.elapsed());
-                        if self.json {
-                            println!("{report}");
-                        }
-                        reports[index].get_or_init(|| (report, figures));
-                    }
-                });
+        let (started, finished) = (Instant::now(), AtomicUsize::new(0));
+        let single_run =
+            |(row, server): &(usize, usize)| self.single_run(cases[*row], &servers[*server]);
+        let single_runs = Vec::from_iter(runs.iter().map(single_run));
+        let results = run_all(&single_runs, self.jobs, |index, report| {
+            let (row, server) = (&rows[runs[index].0], &servers[runs[index].1]);
+            report["scenario"] = json!(row.name);
+            report["omitted"] = json!(row.omitted);
+            report["seed"] = json!(row.seed);
+            report["server"] = json!(server.name);
+            let count = finished.fetch_add(1, Ordering::Relaxed) + 1;
+            print_progress(report, count, runs.len(), started.elapsed());
+            if self.json {
+                println!("{report}");
             }
         });
         let mut coverage = BTreeMap::<_, FaultCoverage>::new();
-        let reports = reports.into_iter().filter_map(OnceLock::into_inner);
-        for ((row, server), (report, figures)) in runs.iter().zip(reports) {
+        for ((row, server), ChildResult { report, figures }) in runs.iter().zip(results) {
             rows[*row].cells.push(Cell::from_report(&report, figures));
             let (source, seed) = cases[*row];
             if let Some(scenario) = source.scenario() {
@@ -253,27 +249,28 @@ impl Run {
         }
     }
 
-    fn run_on_server(&self, source: &Source, row: &Row, server: &Server) -> Value {
-        let seed = row.seed;
+    fn single_run(&self, (source, seed): (&Source, u64), server: &Server) -> SingleRun {
         let suffix = self.upgrade_from.as_ref().map_or("", |_| "-upgrade");
-        let directory = format!("{}-{seed}-on-{}{suffix}", row.name, server.name);
-        let single_run = SingleRun {
+        let directory = format!("{}-{seed}-on-{}{suffix}", source.name(), server.name);
+        SingleRun {
             scenario: source.file().to_owned(),
             seed,
             binary: server.binary.clone(),
             cut: self.cut,
             upgrade_from: self.upgrade_from.clone(),
+            go_client: self.go_client.clone(),
             out: self.out.join(directory),
-        };
-        let started = Instant::now();
-        let mut report = run_child(&single_run);
-        report["scenario"] = json!(row.name);
-        report["omitted"] = json!(row.omitted);
-        report["seed"] = json!(seed);
-        report["server"] = json!(server.name);
-        report["seconds"] = json!(started.elapsed().as_secs_f64());
-        report
+        }
     }
+}
+
+pub(crate) fn check_namespaces() -> Result<(), String> {
+    network::check().map_err(|error| {
+        format!(
+            "cannot create the network namespaces that real processes need; run as root or enable \
+             unprivileged user namespaces: {error}"
+        )
+    })
 }
 
 /// Sums the figures of the rows, each of which belongs to one of `cases`.
@@ -321,7 +318,7 @@ fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
 
 /// Runs the same seed in the deterministic simulator. The results table shows this outcome next to
 /// the outcomes from real server processes.
-fn simulate(source: &Source, seed: u64) -> Cell {
+fn simulate(source: &Source, seed: u64, cut: Option<u64>) -> Cell {
     if let Some(reason) = source
         .scenario()
         .and_then(|it| it.skipped_in_simulation.as_ref())
@@ -331,8 +328,17 @@ fn simulate(source: &Source, seed: u64) -> Cell {
     let case = source.case(seed);
     let has_traffic = !case.options.deployment.traffic.is_empty();
     let report = run_at_most(case, false, u64::MAX);
-    let failure = report.failure;
-    let command = format!("quorate-sim repro {seed}{}", source.argument());
+    let command = match report.failure {
+        Some(_) => format!("Reproduce: quorate-sim repro {seed}{}", source.argument()),
+        None => format!("Debug: quorate-sim debug {seed}{}", source.argument()),
+    };
+    let missed = || {
+        missed_bound(
+            source.scenario().filter(|it| checks_bounds(it, cut))?,
+            &report.availability,
+        )
+    };
+    let failure = report.failure.clone().or_else(missed);
     Cell {
         verdict: failure.as_ref().map_or_else(
             || "passed".to_owned(),
@@ -340,7 +346,7 @@ fn simulate(source: &Source, seed: u64) -> Cell {
         ),
         failure: failure.map(|failure| {
             format!(
-                "in simulation: {}\n  Reproduce: {command}",
+                "in simulation: {}\n  {command}",
                 describe(&failure.checker, failure.anomaly(), &failure.message)
             )
         }),

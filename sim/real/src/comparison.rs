@@ -4,10 +4,8 @@ use std::path::Path;
 
 use quorate_sim::report::comparison::{self, Figures, Row};
 use quorate_sim::scenario::Scenario;
-use serde_json::Value;
 
-/// The field in which a child passes its figures to its parent. Users never see it.
-pub(crate) const ENCODED_FIGURES: &str = "encoded_figures";
+use crate::child::checks_bounds;
 
 /// The figures of the scenarios that have `[[traffic]]`.
 #[derive(Default)]
@@ -20,11 +18,6 @@ struct Entry {
     row: Row,
     runs: u64,
     failed: u64,
-}
-
-/// Removes the figures that a child has encoded in its report.
-pub(crate) fn take_figures(report: &mut Value) -> Option<Figures> {
-    Figures::decode(report.as_object_mut()?.remove(ENCODED_FIGURES)?)
 }
 
 impl Comparison {
@@ -54,7 +47,9 @@ impl Comparison {
         entry.runs += 1;
         entry.failed += u64::from(has_failed);
         entry.row.result = match entry.failed {
-            0 if scenario.has_bounds() => "bounds not checked".to_owned(),
+            0 if scenario.has_bounds() && !checks_bounds(scenario, None) => {
+                "bounds not checked".to_owned()
+            }
             0 => "passed".to_owned(),
             failed => format!("{failed} of {} failed", entry.runs),
         };

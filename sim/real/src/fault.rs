@@ -16,6 +16,8 @@ pub enum Fault {
     Member(usize, MemberFault),
     /// A fault of the links between members.
     Links(Links, LinkFault),
+    /// A fault of the links to the open-loop clients, each as a region's index and a member.
+    ClientLinks(Vec<(usize, usize)>, LinkFault),
 }
 
 /// A fault of one member. Undoing a fault that ends the process restarts the member.
@@ -44,7 +46,7 @@ pub enum MemberFault {
 pub enum LinkFault {
     /// Drops all traffic.
     Cut,
-    /// Multiplies the random latency by this factor.
+    /// Multiplies the latency by this factor.
     Slow(u64),
     /// Adds this constant latency.
     Delayed(Duration),
@@ -83,9 +85,13 @@ impl Links {
 }
 
 impl LinkFault {
-    /// Adds this fault to the state of a link.
-    pub(crate) fn apply(self, link: &mut Link) {
+    /// Adds this fault to the state of a link, whose one-way latency in a deployment is `latency`.
+    pub(crate) fn apply(self, link: &mut Link, latency: Option<Duration>) {
         match self {
+            Self::Slow(factor) if let Some(latency) = latency => {
+                let added = &mut link.quality.get_or_insert_default().fixed_delay;
+                *added = (*added).max(latency * (factor as u32 - 1));
+            }
             Self::Cut => link.is_blocked = true,
             Self::Filtered(filter) => link.filter = Some(filter),
             Self::Slow(factor) => {

@@ -1,6 +1,7 @@
 //! The `quorate-sim-real` binary, which `quorate-sim run --real` starts.
 #![forbid(unsafe_code)]
 
+mod calibration;
 mod child;
 mod cli;
 mod comparison;

@@ -252,6 +252,7 @@ fn plan_low_memory(rng: &mut Stream, features: &mut Features) {
     let other = rng.below(features.plan.len().max(1) as u64) as usize;
     if let Some(Fault {
         extent: Extent::Target,
+        hits_clients: false,
         from: Trigger::At(at_ns),
         target,
         ..
@@ -285,6 +286,7 @@ fn add_fault(features: &mut Features, action: Action, target: Target, at_ms: u64
         action,
         target,
         extent: Extent::Target,
+        hits_clients: false,
         from: Trigger::At(at_ms * MILLISECOND),
         until: Trigger::At(length_ms * MILLISECOND),
     });

@@ -10,6 +10,7 @@ use quorate_sim::scenario::{self, Scenario, ScenarioError};
 pub(crate) use quorate_sim_search::{parse_duration, parse_seeds};
 
 use super::case_source::CaseSource;
+use super::help::MAINTAINERS;
 
 /// The default seeds of the random suite.
 const DEFAULT_SEEDS: Range<u64> = 0..1000;
@@ -74,7 +75,7 @@ pub(crate) struct RunArguments {
     #[arg(value_name = "SCENARIO|DIR")]
     pub(crate) scenarios: Vec<String>,
     /// The suite that turns a seed into a cluster, a workload and faults [default: random].
-    #[arg(long, value_parser = suite_parser(), conflicts_with_all = ["scenarios", "standard"])]
+    #[arg(long, value_parser = suite_parser(), conflicts_with_all = ["scenarios", "standard"], help_heading = MAINTAINERS)]
     pub(crate) suite: Option<Suite>,
     /// Run only this seed.
     #[arg(long, value_name = "N", conflicts_with = "seeds")]
@@ -91,7 +92,7 @@ pub(crate) struct RunArguments {
     pub(crate) jobs: u64,
     /// Use the fixed configuration for benchmarking the simulator: three members, etcd's default
     /// timeouts, 20 operations per second, and random faults.
-    #[arg(long, conflicts_with = "scenarios")]
+    #[arg(long, conflicts_with = "scenarios", help_heading = MAINTAINERS)]
     pub(crate) standard: bool,
     /// Do not start new seeds after this much time, such as 90s or 10m; scenarios share it equally.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]

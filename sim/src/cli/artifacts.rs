@@ -68,7 +68,7 @@ pub(super) fn write_initial_report(
     attribution: Option<Attribution>,
 ) -> InitialReport {
     let (report, record) = record(|| source.run(seed, false));
-    let command = source.repro(seed);
+    let command = source.repro_of(seed, failure);
     let headline = Headline::new(failure, &record, &command);
     let headline = attribution
         .iter()
@@ -81,17 +81,15 @@ pub(super) fn write_initial_report(
         fs::create_dir_all(&directory)?;
         let details = preamble(attribution.as_ref()) + &text::first_look(failure, &record);
         let schedule = explain(source, seed);
-        let (purpose, subcommand) = match failure.is_missed_bound() {
-            true => ("To step through the outage", "debug"),
-            false => (
-                "To minimize this run and find the faults that it needs",
-                "shrink",
+        let next = match failure.is_missed_bound() {
+            true => String::new(),
+            false => format!(
+                "To minimize this run and find the faults that it needs:\n{}\n\n",
+                source.command(&format!("shrink {seed}"))
             ),
         };
-        let next = source.command(&format!("{subcommand} {seed}"));
-        let report = format!(
-            "{headline}\n\n{details}\n{schedule}\n{purpose}:\n{next}\n\nTo reproduce:\n{command}\n"
-        );
+        let report =
+            format!("{headline}\n\n{details}\n{schedule}\n{next}To reproduce:\n{command}\n");
         fs::write(directory.join(REPORT), report)?;
         let html = HtmlReport {
             title: &source.describe(seed),

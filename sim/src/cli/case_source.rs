@@ -4,7 +4,7 @@
 use std::env;
 
 use quorate_sim::case::options::{Branch, Case, Options, Suite};
-use quorate_sim::engine::run::{SeedReport, run_at_most, run_scenario};
+use quorate_sim::engine::run::{Failure, SeedReport, run_at_most, run_scenario};
 use quorate_sim::scenario::Scenario;
 use quorate_sim_search::output::shell_quote;
 
@@ -128,6 +128,15 @@ impl CaseSource {
     /// Returns the shell command that reproduces `seed`.
     pub(crate) fn repro(&self, seed: u64) -> String {
         self.command(&format!("repro {seed}"))
+    }
+
+    /// Returns the command that shows how `seed` has failed. The trace of a run that has only missed
+    /// a bound is too long to read, so that run goes to the debugger.
+    pub(crate) fn repro_of(&self, seed: u64, failure: &Failure) -> String {
+        match failure.is_missed_bound() {
+            true => self.command(&format!("debug {seed}")),
+            false => self.repro(seed),
+        }
     }
 
     /// Returns the shell command that reproduces `seed` of the scenario in `file`.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_sim::case::deployment::{Deployment, TrafficWork};
 use quorate_sim::case::load::{self, Group, WatchStart, Work};
 use quorate_sim::case::options::{Case, Options};
-use quorate_sim::case::plan::{Fault, Target, Trigger};
+use quorate_sim::case::plan::{Extent, FOREVER_NS, Fault, Target, Trigger};
 use quorate_sim::search::cause::{fault_label, seconds};
 
 use super::arguments::SourceArguments;
@@ -58,7 +58,7 @@ pub(crate) fn explain(source: &CaseSource, seed: u64) -> String {
     let mut by_time: Vec<_> = options.plan.iter().enumerate().collect();
     by_time.sort_by_key(|(_, fault)| fault.from.latest_ns());
     for (index, fault) in by_time {
-        let line = fault_line(fault, &options.plan);
+        let line = fault_line(fault, options);
         text += &format!("  fault {index:>3} {line}\n");
     }
     for id in source
@@ -165,13 +165,21 @@ fn describe_deployment(deployment: &Deployment) -> String {
                 let deadline = Duration::from_nanos(it.deadline_ns);
                 format!("{} per second, deadline {deadline:?}", count(it.rate, kind))
             }
-            TrafficWork::Leases { count: leases, ttl } => {
-                format!("{} kept alive, TTL {ttl} s", count(leases, "lease"))
+            TrafficWork::Leases(it) => {
+                format!("{} kept alive, TTL {:?}", count(it.count, "lease"), it.ttl)
             }
         };
-        let endpoints = if traffic.is_local { "its" } else { "all" };
-        let region = name(traffic.region);
-        text += &format!("  traffic   {work}, from {region} to {endpoints} members\n");
+        let keepalive = traffic.keepalive.map_or_else(String::new, |it| {
+            format!(
+                ", keepalive after {:?} with a timeout of {:?}",
+                it.time, it.timeout
+            )
+        });
+        let route = deployment.describe(traffic);
+        text += &format!("  traffic   {route}: {work}{keepalive}\n");
+    }
+    if let Some(place) = deployment.first_leader {
+        text += &format!("  leader    {} leads first\n", deployment.name_of(place));
     }
     text
 }
@@ -241,7 +249,8 @@ fn work_details(work: &Work) -> String {
     }
 }
 
-fn fault_line(fault: &Fault, plan: &[Fault]) -> String {
+fn fault_line(fault: &Fault, options: &Options) -> String {
+    let plan = &options.plan;
     let target = match fault.target {
         Target::SameAs(other) => format!("same as {}", plan[other].id),
         Target::NotSameAs(other) => format!("not that of {}", plan[other].id),
@@ -263,11 +272,26 @@ fn fault_line(fault: &Fault, plan: &[Fault]) -> String {
     if !fault.action.is_momentary() {
         line += &format!(" {}", describe_trigger(&fault.until, "for"));
     }
-    format!("{line}, target: {target}{}", fault.extent)
+    let target = match fault.extent {
+        Extent::Link(ends) => {
+            let [one, other] = ends.map(|it| &options.deployment.regions()[it].name);
+            format!("the link between {one} and {other}")
+        }
+        _ => format!("{target}{}", fault.extent),
+    };
+    let clients = if fault.hits_clients {
+        ", also for clients"
+    } else {
+        ""
+    };
+    format!("{line}, target: {target}{clients}")
 }
 
 fn describe_trigger(trigger: &Trigger, preposition: &str) -> String {
     let latest = seconds(trigger.latest_ns());
+    if *trigger == Trigger::At(FOREVER_NS) {
+        return "forever".to_owned();
+    }
     let Some(condition) = trigger.condition() else {
         return format!("{preposition} {latest}");
     };

@@ -52,7 +52,7 @@ impl Failed {
     /// Returns the best report that is possible without running the seed again.
     pub(super) fn report_without_rerun(&self, attribution: Option<Attribution>) -> InitialReport {
         let mut report = self.report.clone().unwrap_or_else(|| {
-            let command = self.source.repro(self.seed);
+            let command = self.source.repro_of(self.seed, &self.failure);
             InitialReport {
                 headline: Headline::new(&self.failure, &Record::default(), command),
                 attribution: None,

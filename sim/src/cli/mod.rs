@@ -21,6 +21,7 @@ mod debug;
 mod determinism;
 mod explain;
 mod failures;
+mod help;
 mod history;
 mod interrupt;
 mod json;
@@ -42,7 +43,7 @@ mod watchdog;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use quorate_sim::case::options::Suite;
 use quorate_sim::engine::run::catch_panics;
 use quorate_sim_search::output::{self, emit};
@@ -57,7 +58,7 @@ type CommandResult = Result<ExitCode, Box<dyn std::error::Error>>;
     name = "quorate-sim",
     version,
     about = "Deterministic simulator that tests Quorate clusters under injected faults",
-    after_help = "Without a subcommand, the arguments are those of `run`.\n\n\
+    after_help = "Without a subcommand, the arguments are those of `run`. `quorate-sim help COMMAND` lists the options of a command.\n\n\
         Exit codes: 0 if all checks pass, 1 if a seed fails or a required case was never tested, \
         2 if the command could not be run."
 )]
@@ -67,15 +68,15 @@ struct Arguments {
     #[command(flatten)]
     run: run::Run,
     /// The simulator build that found the failure; a warning is printed if this build differs.
-    #[arg(long, global = true, value_name = "VERSION")]
+    #[arg(long, global = true, value_name = "VERSION", help_heading = help::MAINTAINERS)]
     found_with: Option<String>,
     /// Let the analysis of a failure overrun its time limit, so that the result is the same on every
     /// machine.
-    #[arg(long, global = true)]
+    #[arg(long, global = true, help_heading = help::MAINTAINERS)]
     no_deadline: bool,
     /// Inject a known bug, such as B07 or old-id, to see how the simulator catches it.
     #[cfg(feature = "museum")]
-    #[arg(long = "inject-bug", global = true, value_name = "BUG", value_parser = bugs::parse_bug)]
+    #[arg(long = "inject-bug", global = true, value_name = "BUG", value_parser = bugs::parse_bug, help_heading = help::MAINTAINERS)]
     injected_bugs: Vec<quorate_core::bugs::Bug>,
     /// Enable a mutant (only in a build made by quorate-mutants).
     #[cfg(feature = "museum")]
@@ -85,7 +86,7 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Simulate many seeds and check every property (the default command).
+    /// Simulate scenario files or random seeds, and check every property (the default command).
     Run(run::Run),
     /// Run any program that uses etcd against a real cluster under faults, and check its behavior.
     #[command(disable_help_flag = true)]
@@ -141,7 +142,8 @@ fn exit_code(passed: bool) -> ExitCode {
 
 /// Parses the command line, runs the subcommand and returns the exit code.
 pub(crate) fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    let matches = help::with_two_lists(Arguments::command()).get_matches();
+    let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     #[cfg(feature = "museum")]
     bugs::inject(&arguments.injected_bugs);
     #[cfg(feature = "museum")]

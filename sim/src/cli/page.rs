@@ -25,12 +25,13 @@ impl Page {
         let default_path = || PathBuf::from(format!("{}-{seed}.html", source.name()));
         let file = self.output.clone().unwrap_or_else(default_path);
         let (report, record) = record(|| source.run(seed, false));
+        let failure = report.failure.as_ref();
         let html = page::HtmlReport {
             title: &source.describe(seed),
-            command: &source.repro(seed),
+            command: &failure.map_or_else(|| source.repro(seed), |it| source.repro_of(seed, it)),
             schedule: &explain(&source, seed),
             record: &record,
-            failure: report.failure.as_ref(),
+            failure,
             findings: Findings::default(),
         };
         let path = file.display();

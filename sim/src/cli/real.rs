@@ -6,6 +6,7 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use super::arguments::parse_duration;
+use super::help::MAINTAINERS;
 use super::{CommandResult, RunArguments};
 
 /// `RUNNER` is the binary that runs scenarios against real servers. `SERVER` is the server binary
@@ -25,12 +26,16 @@ pub(super) struct Real {
     binary: Vec<PathBuf>,
     /// With --real: stop the workload and faults after this time instead of the scenario's
     /// duration.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration, requires = "real")]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, requires = "real", help_heading = MAINTAINERS)]
     cut: Option<Duration>,
     /// With --real: start the members on this older Quorate binary, and do a rolling upgrade and a
     /// rollback during the faults.
-    #[arg(long, value_name = "PATH", requires = "real")]
+    #[arg(long, value_name = "PATH", requires = "real", help_heading = MAINTAINERS)]
     upgrade_from: Option<PathBuf>,
+    /// With --real: send the [[traffic]] through this build of e2e/bench/go-client, and not through
+    /// a model of etcd's Go client.
+    #[arg(long, value_name = "PATH", requires = "real", help_heading = MAINTAINERS)]
+    go_client: Option<PathBuf>,
 }
 
 impl Real {
@@ -59,6 +64,9 @@ impl Real {
         }
         if let Some(old_binary) = &self.upgrade_from {
             command.arg("--upgrade-from").arg(old_binary);
+        }
+        if let Some(go_client) = &self.go_client {
+            command.arg("--go-client").arg(go_client);
         }
         if let Some(cut) = self.cut {
             command.args(["--cut", &cut.as_secs().to_string()]);

@@ -17,6 +17,7 @@ use super::artifacts::InitialReport;
 use super::batch::{Batch, FinishedRun};
 use super::case_source::CaseSource;
 use super::failures::{self, Failed};
+use super::help::MAINTAINERS;
 use super::real::Real;
 use super::report::Report;
 use super::{CommandResult, RunArguments, artifacts, causes, emit, exit_code, json, tables};
@@ -35,13 +36,13 @@ pub(super) struct Run {
     ///
     /// --seeds then sets the number of runs and seeds the search. With only --time-limit, the
     /// search of a suite or of one scenario lasts that long.
-    #[arg(long, conflicts_with_all = ["seed", "real", "hashes"])]
+    #[arg(long, conflicts_with_all = ["seed", "real", "hashes"], help_heading = MAINTAINERS)]
     guided: bool,
     /// Also print the counts per fault, event, property and scenario, and every failing seed.
     #[arg(short, long)]
     verbose: bool,
     /// Print every event of the seed, as `repro` does.
-    #[arg(long, requires = "seed", conflicts_with_all = ["json", "scenarios"])]
+    #[arg(long, requires = "seed", conflicts_with_all = ["json", "scenarios"], help_heading = MAINTAINERS)]
     trace: bool,
     /// Directory for reports [default: target/quorate-sim, or ./quorate-sim if there is no
     /// target directory].
@@ -51,13 +52,13 @@ pub(super) struct Run {
     #[arg(long, value_name = "FILE", conflicts_with_all = ["real", "trace", "hashes"])]
     junit: Option<PathBuf>,
     /// Report failures as they are, without minimizing them or finding the faults that they need.
-    #[arg(long)]
+    #[arg(long, help_heading = MAINTAINERS)]
     no_shrink: bool,
     /// Time limit for all work after the search: grouping, minimizing and analyzing failures.
     ///
     /// The limit is converted to a number of simulated events, so the result is the same on every
     /// machine that is fast enough. Press Ctrl-C to stop early and keep the results so far.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "90s")]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "90s", help_heading = MAINTAINERS)]
     shrink_limit: Duration,
     #[command(flatten)]
     real: Real,

@@ -22,7 +22,7 @@ use crate::runtime::record;
 use crate::runtime::trace::TraceHash;
 use crate::scenario::Scenario;
 use crate::scenario::availability::Availability;
-use crate::scenario::bounds::{self, Bounds};
+use crate::scenario::bounds::{self, AllBounds};
 
 /// The maximum number of words of a failure's message that [`Failure::signature`] keeps. The
 /// signature is used to recognize the same failure in another run.
@@ -81,17 +81,23 @@ pub struct SeedReport {
 
 impl SeedReport {
     /// Fails a run that has violated no property, if it misses one of `bounds`.
-    pub(crate) fn check_bounds(&mut self, bounds: &Bounds) {
+    pub(crate) fn check_bounds(&mut self, bounds: &AllBounds) {
         if self.failure.is_none()
-            && let Some((bound, evidence)) = bounds.check(&self.availability)
+            && let Some(miss) = bounds.check(&self.availability)
         {
             record::add(|record| {
-                record.fail(bound, &evidence);
-                record.focus = bounds::focus(bound, &self.availability);
+                record.fail(miss.bound, &miss.evidence);
+                record.focus = miss.focus;
             });
-            self.failure = Some(Failure::new(bound, evidence));
+            self.failure = Some(Failure::new(miss.bound, miss.evidence));
         }
     }
+}
+
+/// Returns the first bound of `scenario` that clients have missed outside the simulator.
+pub fn missed_bound(scenario: &Scenario, seen: &Availability) -> Option<Failure> {
+    let miss = scenario.bounds.check(seen)?;
+    Some(Failure::new(miss.bound, miss.evidence))
 }
 
 /// The reason why a seed failed.
@@ -305,6 +311,9 @@ pub(crate) fn run_observed(
         *feedback = world.feedback.take();
         report.injected = world.injected_faults();
         report.availability = world.availability();
+        if world.cx.setup.options.is_measured() {
+            record::add(|record| record.timelines = report.availability.timelines());
+        }
         report.operations = world.operations();
         let outcome = world.finish();
         report.hash = (!has_panicked).then_some(outcome.hash);

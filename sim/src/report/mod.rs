@@ -5,3 +5,4 @@ pub mod comparison;
 pub mod debug;
 pub mod evidence;
 pub mod page;
+mod timeline;

@@ -14,6 +14,8 @@ pub(crate) mod prng;
 pub(crate) mod queue;
 pub mod random;
 pub mod record;
+pub(crate) mod tcp;
+pub mod timeline;
 pub mod trace;
 pub(crate) mod units;
 pub mod version;

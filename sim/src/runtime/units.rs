@@ -1,20 +1,16 @@
 //! Parses, validates and formats the numeric values in scenario files: counts, durations, sizes and
 //! fractions.
 
+use quorate_etcd_cli::units::parse_duration;
+
 const MICROSECOND: i64 = 1_000;
 const MILLISECOND: i64 = 1_000_000;
 const SECOND: i64 = 1_000_000_000;
 /// The maximum duration in a scenario, in nanoseconds (7 days).
 const DURATION_MAX: i64 = 7 * 24 * 3600 * SECOND;
 
-const DURATIONS: &[(&str, i64)] = &[
-    ("us", MICROSECOND),
-    ("ms", MILLISECOND),
-    ("s", SECOND),
-    ("m", 60 * SECOND),
-    ("h", 3600 * SECOND),
-    ("d", 24 * 3600 * SECOND),
-];
+/// The units in which a duration is written.
+const DURATIONS: &[(&str, i64)] = &[("us", MICROSECOND), ("ms", MILLISECOND), ("s", SECOND)];
 const SIZES: &[(&str, i64)] = &[
     ("B", 1),
     ("kB", 1000),
@@ -125,23 +121,17 @@ impl Unit {
     }
 
     pub(crate) fn parse_text(self, text: &str) -> Option<i64> {
-        let units = match self {
-            Self::Duration(_) | Self::SignedDuration | Self::Seconds(..) => DURATIONS,
-            Self::Bytes(..) => SIZES,
+        let text = without_spaces_at_units(text);
+        let value = match self {
+            Self::Duration(_) | Self::SignedDuration | Self::Seconds(..) => {
+                // The flags accept a bare 0, which would hide a missing unit here.
+                let has_unit = text.ends_with(char::is_alphabetic);
+                parse_duration(&text).ok().filter(|_| has_unit)?
+            }
+            Self::Bytes(..) => parse_bytes(&text)?,
             _ => return None,
         };
-        let digits_end = text.find(|character: char| character.is_ascii_alphabetic())?;
-        let (number, unit) = text.split_at(digits_end);
-        let (_, scale) = units.iter().find(|(name, _)| *name == unit)?;
-        let is_number = |character: char| character.is_ascii_digit() || "-.".contains(character);
-        if !number.chars().all(is_number) {
-            return None;
-        }
-        let value = number.parse::<f64>().ok()? * *scale as f64;
-        if value.abs() > DURATION_MAX as f64 {
-            return None;
-        }
-        self.validate(value.round() as i64)
+        self.validate(value).filter(|_| value.abs() <= DURATION_MAX)
     }
 
     /// Formats `value` in scenario syntax. Parsing the result yields the same value.
@@ -163,7 +153,7 @@ impl Unit {
         match self {
             Self::Count(..) => value.to_string(),
             Self::Seconds(..) => format!("\"{value}s\""),
-            Self::Duration(_) | Self::SignedDuration => scaled(&DURATIONS[..3])
+            Self::Duration(_) | Self::SignedDuration => scaled(DURATIONS)
                 .unwrap_or_else(|| format!("\"{}us\"", value as f64 / MICROSECOND as f64)),
             Self::Bytes(..) if value < 10_000 => value.to_string(),
             Self::Bytes(..) => scaled(SIZES).unwrap_or_else(|| value.to_string()),
@@ -189,6 +179,26 @@ impl Unit {
     }
 }
 
+/// Removes the spaces before and after units, as in `1 m 30 s`, but none between two digits.
+fn without_spaces_at_units(text: &str) -> String {
+    let mut joined = String::new();
+    for word in text.split_whitespace() {
+        let follows_number = joined.ends_with(|it: char| !it.is_alphabetic());
+        if follows_number && !word.starts_with(char::is_alphabetic) {
+            joined.push(' ');
+        }
+        joined += word;
+    }
+    joined
+}
+
+fn parse_bytes(text: &str) -> Option<i64> {
+    let (number, unit) = text.split_at(text.find(char::is_alphabetic)?);
+    let (_, scale) = SIZES.iter().find(|(name, _)| *name == unit)?;
+    let bytes = number.parse::<f64>().ok()? * *scale as f64;
+    (bytes.abs() <= DURATION_MAX as f64).then(|| bytes.round() as i64)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -200,7 +210,11 @@ mod tests {
         assert_eq!(read("1.5s"), Some(1500 * MILLISECOND));
         assert_eq!(read("2m"), Some(120 * SECOND));
         assert_eq!(read("20us"), Some(20 * MICROSECOND));
-        for invalid in ["5", "5 s", "s", "-5s", "5sec", "1e3s", "99d", "", "1s500ms"] {
+        assert_eq!(read("60 ms"), Some(60 * MILLISECOND));
+        assert_eq!(read("1m30s"), Some(90 * SECOND));
+        assert_eq!(read("1 m 30 s"), Some(90 * SECOND));
+        assert_eq!(read("1.5d"), Some(36 * 3600 * SECOND));
+        for invalid in ["5", "0", "1 5s", "s", "-5s", "5sec", "1e3s", "99d", ""] {
             assert_eq!(read(invalid), None, "{invalid}");
         }
         assert_eq!(Unit::SignedDuration.parse_text("-1h"), Some(-3600 * SECOND));

@@ -1,10 +1,12 @@
-//! The bounds in `[expect]`, which every run of a scenario must meet.
+//! The bounds in `[expect]`, which every group of clients must meet in every run of a scenario.
 
+use std::ops::Range;
 use std::time::Duration;
 
-use super::availability::Availability;
+use super::availability::{Availability, Group};
 use super::source::Parsed;
 use super::table::{Table, Value};
+use crate::case::deployment::TrafficWork;
 use crate::runtime::record::outage::Focus;
 use crate::runtime::units::Unit;
 
@@ -29,8 +31,25 @@ const PERCENTILES: [(&str, u64); 4] = [("p50", 500), ("p90", 900), ("p99", 990),
 
 /// The bounds of a scenario.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Bounds {
-    pub(super) outage: Option<Duration>,
+pub(crate) struct AllBounds {
+    /// The bounds in `[expect]`, which apply to each group that measures their figure.
+    pub(super) shared: Bounds,
+    /// The further bounds of each `[[traffic]]` table.
+    pub(super) tables: Vec<Bounds>,
+}
+
+/// A bound that a run has missed.
+pub(crate) struct Miss {
+    pub(crate) bound: &'static str,
+    pub(crate) evidence: String,
+    /// The period on which the report centers.
+    pub(crate) focus: Option<Focus>,
+}
+
+/// One set of bounds.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Bounds {
+    outage: Option<Duration>,
     pub(super) failed_ppm: Option<i64>,
     /// The bound for each of [`PERCENTILES`].
     latencies: [Option<Duration>; PERCENTILES.len()],
@@ -43,30 +62,40 @@ pub(crate) fn anomaly(checker: &str) -> Option<&'static str> {
     found.map(|(_, anomaly)| *anomaly)
 }
 
-/// Returns the period on which the report of a missed `bound` centers.
-pub(crate) fn focus(bound: &str, seen: &Availability) -> Option<Focus> {
-    let (name, times_ns) = match bound {
-        FIRST_ELECTION => ("the cluster's start", 0..seen.early_fault_ns?),
-        FAILED_REQUESTS => ("the failed requests", seen.failures_ns.clone()?),
-        LATENCY => ("the slowest request", seen.slowest_ns.clone()?),
-        LOST_LEASES => (
-            "the gap in a lease's renewals",
-            seen.lost_leases.first()?.clone(),
-        ),
-        _ => {
-            let outage = seen.outage?;
-            (
-                "the write outage",
-                outage.from_ns..outage.from_ns + outage.length_ns,
-            )
-        }
-    };
-    let is_outage = [WRITE_OUTAGE, LOST_LEASES].contains(&bound);
-    Some(Focus {
-        name,
-        times_ns,
-        is_outage,
-    })
+impl AllBounds {
+    pub(super) fn is_empty(&self) -> bool {
+        self.iter().all(|it| *it == Bounds::default())
+    }
+
+    /// Returns the highest bound on an outage.
+    pub(super) fn outage_max(&self) -> Option<Duration> {
+        self.iter().filter_map(|it| it.outage).max()
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &Bounds> {
+        self.tables.iter().chain([&self.shared])
+    }
+
+    /// Returns the first bound that `seen` does not meet. A run in which nothing was measured meets
+    /// no bound.
+    pub(crate) fn check(&self, seen: &Availability) -> Option<Miss> {
+        let check_group = |(index, group): (usize, &Group)| {
+            let mut bounds = self.tables.get(index).into_iter().chain([&self.shared]);
+            let mut miss = bounds.find_map(|it| it.check(group))?;
+            if seen.groups.len() > 1 {
+                let table = if seen.load == Some(index) {
+                    "the"
+                } else {
+                    "traffic"
+                };
+                miss.evidence = format!("for {table} {}, {}", group.label, miss.evidence);
+            }
+            Some(miss)
+        };
+        check_start(seen)
+            .or_else(|| self.shared.check_measured(seen))
+            .or_else(|| seen.groups.iter().enumerate().find_map(check_group))
+    }
 }
 
 impl Bounds {
@@ -80,95 +109,141 @@ impl Bounds {
         })
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        *self == Self::default()
+    /// Reads the `expect` of a `[[traffic]]` table, whose `work` must measure each of the bounds.
+    pub(super) fn read_for(value: Value<'_>, work: &TrafficWork) -> Parsed<Self> {
+        let mut table = value.table("`expect`".to_owned())?;
+        let bounds = Self::read(&mut table)?;
+        table.finish()?;
+        let is_measured = match work {
+            TrafficWork::Leases(_) => !bounds.needs_requests(),
+            TrafficWork::Requests(requests) => {
+                let has_outage = requests.value_bytes.is_some() || bounds.outage.is_none();
+                has_outage && bounds.lost_leases.is_none()
+            }
+        };
+        match is_measured {
+            true => Ok(bounds),
+            false => Err(value.error(format!(
+                "\"{}\" traffic does not measure one of these bounds: move it to another table",
+                work.kind()
+            ))),
+        }
     }
 
     /// Returns whether a bound is on a share of the requests, which an unreached rate distorts.
-    pub(crate) fn counts_requests(&self) -> bool {
+    pub(super) fn counts_requests(&self) -> bool {
         self.failed_ppm.is_some() || self.latencies.iter().any(Option::is_some)
     }
 
-    /// Returns the first bound that `seen` does not meet, and the evidence. A run in which nothing
-    /// was measured meets no bound.
-    pub(crate) fn check(&self, seen: &Availability) -> Option<(&'static str, String)> {
-        let results = [
-            (FIRST_ELECTION, check_start(seen)),
-            (WRITE_OUTAGE, self.check_outage(seen)),
-            (FAILED_REQUESTS, self.check_failures(seen)),
-            (LATENCY, self.check_latencies(seen)),
-            (LOST_LEASES, self.check_leases(seen)),
-        ];
-        let mut results = results.into_iter();
-        results.find_map(|(bound, evidence)| Some((bound, evidence?)))
+    pub(super) fn needs_requests(&self) -> bool {
+        self.outage.is_some() || self.counts_requests()
     }
 
-    fn check_outage(&self, seen: &Availability) -> Option<String> {
-        let max = self.outage?;
-        let Some(outage) = seen.outage else {
-            return Some(
-                "no client sent a write; add a [[load]] or [[traffic]] that does".to_owned(),
-            );
+    /// Fails if no group has measured the figure of one of the bounds.
+    fn check_measured(&self, seen: &Availability) -> Option<Miss> {
+        let has_requests = seen.failed_share().is_some();
+        let (bound, what) = if self.outage.is_some() && seen.write_outage().is_none() {
+            (WRITE_OUTAGE, "write")
+        } else if self.failed_ppm.is_some() && !has_requests {
+            (FAILED_REQUESTS, "request")
+        } else if self.counts_requests() && !has_requests {
+            (LATENCY, "request")
+        } else {
+            return None;
         };
+        Some(Miss {
+            bound,
+            evidence: format!("no client sent a {what}; add a [[load]] or [[traffic]] that does"),
+            focus: None,
+        })
+    }
+
+    fn check(&self, seen: &Group) -> Option<Miss> {
+        self.check_outage(seen)
+            .or_else(|| self.check_failures(seen))
+            .or_else(|| self.check_latencies(seen))
+            .or_else(|| self.check_leases(seen))
+    }
+
+    fn check_outage(&self, seen: &Group) -> Option<Miss> {
+        let (max, outage) = (self.outage?, seen.write_outage()?);
         let [length, from] = [outage.length_ns, outage.from_ns].map(Duration::from_nanos);
         let end = if outage.is_unfinished {
             ", when the run ended"
         } else {
             ""
         };
-        (length > max).then(|| {
-            format!(
+        let times_ns = outage.from_ns..outage.from_ns + outage.length_ns;
+        (length > max).then(|| Miss {
+            bound: WRITE_OUTAGE,
+            evidence: format!(
                 "no write succeeded for {length:.3?} from {from:.3?}{end}; `max_write_outage` is {max:?}"
-            )
+            ),
+            focus: focus("the write outage", Some(times_ns), true),
         })
     }
 
-    fn check_failures(&self, seen: &Availability) -> Option<String> {
-        let max = self.failed_ppm? as f64 / 1e6;
-        let Some(share) = seen.failed_share() else {
-            return Some(
-                "no client sent a request; add a [[load]] or [[traffic]] that does".to_owned(),
-            );
-        };
-        let (failed, all) = (seen.failed, seen.requests);
-        (share > max).then(|| {
-            format!(
+    fn check_failures(&self, seen: &Group) -> Option<Miss> {
+        let (max, share) = (self.failed_ppm? as f64 / 1e6, seen.failed_share()?);
+        let (failed, all) = (seen.failed, seen.requests());
+        (share > max).then(|| Miss {
+            bound: FAILED_REQUESTS,
+            evidence: format!(
                 "{failed} of {all} requests failed ({share:.4}); `max_failed_requests` is {max}"
-            )
+            ),
+            focus: focus("the failed requests", seen.failures_ns.clone(), false),
         })
     }
 
-    fn check_latencies(&self, seen: &Availability) -> Option<String> {
+    fn check_latencies(&self, seen: &Group) -> Option<Miss> {
         let mut bounds = PERCENTILES.into_iter().zip(self.latencies);
-        bounds.find_map(|((name, per_mille), max)| {
-            let max = max?;
+        let evidence = bounds.find_map(|((name, per_mille), max)| {
+            let max = max.filter(|_| seen.requests() > 0)?;
             let Some(latency) = seen.latencies.percentile(per_mille) else {
                 return Some("no request succeeded, so no latency was measured".to_owned());
             };
             (latency > max)
                 .then(|| format!("the {name} latency is {latency:?}; `max_latency` is {max:?}"))
+        })?;
+        Some(Miss {
+            bound: LATENCY,
+            evidence,
+            focus: focus("the slowest request", seen.slowest_ns.clone(), false),
         })
     }
 
-    fn check_leases(&self, seen: &Availability) -> Option<String> {
+    fn check_leases(&self, seen: &Group) -> Option<Miss> {
         let (max, lost) = (self.lost_leases? as u64, seen.lost_leases.len() as u64);
-        let all = lost + seen.leases.len() as u64;
-        if all == 0 {
-            return Some("no client obtained a lease".to_owned());
-        }
-        (lost > max)
-            .then(|| format!("{lost} of {all} leases were lost; `max_lost_leases` is {max}"))
+        let (all, gap_ns) = (seen.lease_count(), seen.lost_leases.first().cloned());
+        (lost > max).then(|| Miss {
+            bound: LOST_LEASES,
+            evidence: format!("{lost} of {all} leases were lost; `max_lost_leases` is {max}"),
+            focus: focus("the gap in a lease's renewals", gap_ns, true),
+        })
     }
 }
 
 /// Traffic starts after the first election, so it would miss an earlier fault. Such a fault also has
 /// no leader to hit.
-fn check_start(seen: &Availability) -> Option<String> {
-    let at = Duration::from_nanos(seen.early_fault_ns?);
-    Some(format!(
-        "a fault began at {at:.3?}, before the cluster had its first leader and the traffic had \
-         started; set its `from` to at least three election timeouts"
-    ))
+fn check_start(seen: &Availability) -> Option<Miss> {
+    let at_ns = seen.early_fault_ns?;
+    Some(Miss {
+        bound: FIRST_ELECTION,
+        evidence: format!(
+            "a fault began at {:.3?}, before the cluster had its first leader and the traffic had \
+             started; set its `from` to at least three election timeouts",
+            Duration::from_nanos(at_ns)
+        ),
+        focus: focus("the cluster's start", Some(0..at_ns), false),
+    })
+}
+
+fn focus(name: &'static str, times_ns: Option<Range<u64>>, is_outage: bool) -> Option<Focus> {
+    Some(Focus {
+        name,
+        times_ns: times_ns?,
+        is_outage,
+    })
 }
 
 fn read_duration(table: &mut Table<'_>, key: &'static str) -> Parsed<Option<Duration>> {

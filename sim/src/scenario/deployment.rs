@@ -1,19 +1,16 @@
-//! Parses and writes the `[[region]]`, `[[link]]` and `[[traffic]]` tables of a scenario.
+//! Parses and writes the `[[region]]` and `[[link]]` tables of a scenario, and its first leader.
 
 use super::source::Parsed;
 use super::table::{Table, Value};
-use crate::case::deployment::{
-    Deployment, Latency, Region, Requests, Topology, Traffic, TrafficWork,
-};
+use super::traffic;
+use super::when::Names;
+use crate::case::deployment::{Deployment, Latency, Place, Region, Topology};
 use crate::case::plan::VOTERS_MAX;
 use crate::runtime::units::Unit;
 
-const SECOND: i64 = 1_000_000_000;
 const REGIONS_MAX: usize = 16;
 const RTT: Unit = Unit::Duration(10_000);
 const JITTER: Unit = Unit::Duration(0);
-const DEADLINE: Unit = Unit::Duration(1_000_000);
-const TTL: Unit = Unit::Seconds(2, 600);
 
 /// The values of `region` in a fault that name no region.
 pub(super) const CHOSEN_REGIONS: [&str; 2] = ["leader", "any"];
@@ -22,13 +19,24 @@ pub(super) fn read(root: &mut Table<'_>, is_production: bool) -> Parsed<Deployme
     let regions = read_regions(root)?;
     let has_topology = is_production || !regions.is_empty() || root.peek("link").is_some();
     let links = read_links(root, &regions)?;
-    let traffic = root.tables("traffic")?.into_iter();
-    let traffic = traffic.map(|table| read_traffic(table, &regions));
     Ok(Deployment {
         is_production,
-        traffic: traffic.collect::<Parsed<_>>()?,
         topology: has_topology.then_some(Topology { regions, links }),
+        ..Deployment::default()
     })
+}
+
+/// Reads the name of a member, or of a region that has members.
+pub(super) fn read_place(value: Value<'_>, regions: &[Region], members: u64) -> Parsed<Place> {
+    let expected = format!("\"m1\" to \"m{members}\", or the name of a region with members");
+    let name = value.text(&expected)?;
+    let region = regions
+        .iter()
+        .position(|it| it.name == name && it.members > 0);
+    let faults = &[];
+    let member = Names { members, faults }.member(name);
+    let place = region.map(Place::Region).or(member.map(Place::Member));
+    place.ok_or_else(|| value.unexpected(&expected))
 }
 
 fn read_regions(root: &mut Table<'_>) -> Parsed<Vec<Region>> {
@@ -68,7 +76,7 @@ fn read_name(value: Value<'_>, earlier: &[Region]) -> Parsed<String> {
 }
 
 /// Returns the index of the region that `value` names.
-fn read_region(value: Value<'_>, regions: &[Region]) -> Parsed<usize> {
+pub(super) fn read_region(value: Value<'_>, regions: &[Region]) -> Parsed<usize> {
     if regions.is_empty() {
         return Err(value.error("the scenario has no regions: add [[region]] tables"));
     }
@@ -109,7 +117,7 @@ fn read_links(root: &mut Table<'_>, regions: &[Region]) -> Parsed<Vec<Vec<Latenc
     (0..count).map(row).collect()
 }
 
-fn read_pair(value: Value<'_>, regions: &[Region]) -> Parsed<[usize; 2]> {
+pub(super) fn read_pair(value: Value<'_>, regions: &[Region]) -> Parsed<[usize; 2]> {
     let expected = "two region names such as [\"east\", \"west\"]";
     let [one, other] = value.array(expected)?[..] else {
         return Err(value.unexpected(expected));
@@ -131,59 +139,12 @@ fn read_latency(table: &mut Table<'_>) -> Parsed<Latency> {
     Ok(latency)
 }
 
-fn read_traffic(mut table: Table<'_>, regions: &[Region]) -> Parsed<Traffic> {
-    let kinds = ["put", "get", "keep-alive"].map(|it| (it, it));
-    let kind = table.require("kind", "\"put\", \"get\" or \"keep-alive\"")?;
-    let work = match kind.one_of(&kinds)? {
-        "keep-alive" => TrafficWork::Leases {
-            count: table.fixed("leases", Unit::Count(1, 200))?.unwrap_or(10) as u64,
-            ttl: table.fixed("ttl", TTL)?.unwrap_or(10) as u64,
-        },
-        kind => TrafficWork::Requests(read_requests(&mut table, kind == "put")?),
-    };
-    let region = table.take("region").map(|it| read_region(it, regions));
-    let region = region.transpose()?.unwrap_or(0);
-    let mut is_local = false;
-    if let Some(endpoints) = table.take("endpoints") {
-        is_local = endpoints.one_of(&[("all", false), ("local", true)])?;
-        if is_local && regions.get(region).is_some_and(|it| it.members == 0) {
-            return Err(endpoints.error("the clients' region has no members: use \"all\""));
-        }
-    }
-    table.finish()?;
-    Ok(Traffic {
-        work,
-        region,
-        is_local,
-    })
-}
-
-fn read_requests(table: &mut Table<'_>, is_write: bool) -> Parsed<Requests> {
-    let mut value_bytes = None;
-    if is_write {
-        let given = table.fixed("value_bytes", Unit::Bytes(1, 100_000))?;
-        value_bytes = Some(given.unwrap_or(256) as u64);
-    }
-    Ok(Requests {
-        value_bytes,
-        rate: table.fixed("rate", Unit::Count(1, 10_000))?.unwrap_or(100) as u64,
-        deadline_ns: table.fixed("deadline", DEADLINE)?.unwrap_or(5 * SECOND) as u64,
-    })
-}
-
 /// Formats the tables that [`read`] turns into `deployment`.
 pub(super) fn write(deployment: &Deployment) -> String {
     let topology = deployment.topology.as_ref();
-    let regions = topology.map_or(&[][..], |it| &it.regions);
     let mut text = topology.map(write_topology).unwrap_or_default();
-    for traffic in &deployment.traffic {
-        text += &format!("\n[[traffic]]\n{}", write_work(traffic.work));
-        if let Some(Region { name, .. }) = regions.get(traffic.region) {
-            text += &format!("region = \"{name}\"\n");
-        }
-        if traffic.is_local {
-            text += "endpoints = \"local\"\n";
-        }
+    for it in &deployment.traffic {
+        text += &traffic::write(it, deployment.regions());
     }
     text
 }
@@ -206,20 +167,4 @@ fn write_topology(Topology { regions, links }: &Topology) -> String {
         }
     }
     text
-}
-
-fn write_work(work: TrafficWork) -> String {
-    match work {
-        TrafficWork::Leases { count, ttl } => {
-            format!("kind = \"keep-alive\"\nleases = {count}\nttl = \"{ttl}s\"\n")
-        }
-        TrafficWork::Requests(requests) => {
-            let kind = match requests.value_bytes {
-                Some(bytes) => format!("kind = \"put\"\nvalue_bytes = {bytes}"),
-                None => "kind = \"get\"".to_owned(),
-            };
-            let deadline = DEADLINE.format(requests.deadline_ns as i64);
-            format!("{kind}\nrate = {}\ndeadline = {deadline}\n", requests.rate)
-        }
-    }
 }

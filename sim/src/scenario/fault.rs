@@ -1,6 +1,7 @@
 //! Parses the `[[fault]]` tables of a scenario.
 
-use super::deployment::CHOSEN_REGIONS;
+use super::calibrated;
+use super::deployment::{CHOSEN_REGIONS, read_pair};
 use super::sampler::Choice;
 use super::source::Parsed;
 use super::table::{Table, Value};
@@ -30,6 +31,7 @@ pub(super) struct FaultSpec {
     pub(super) alteration: Choice<Alteration>,
     pub(super) node: Choice<Target>,
     pub(super) extent: Extent,
+    pub(super) hits_clients: bool,
     pub(super) from: Start,
     pub(super) until: Until,
     pub(super) p_ppm: i64,
@@ -68,6 +70,7 @@ pub(super) struct FaultContext<'a> {
     /// that fault would never occur.
     pub(super) safety_ns: i64,
     pub(super) topology: Option<&'a Topology>,
+    pub(super) is_production: bool,
 }
 
 impl FaultSpec {
@@ -75,6 +78,9 @@ impl FaultSpec {
         let kind = table.require("do", "the kind of fault")?;
         let kind_specs: Vec<_> = SPECS.iter().map(|it| (it.name, it)).collect();
         let kind_spec = kind.one_of(&kind_specs)?;
+        if context.is_production {
+            calibrated::check_kind(kind, kind_spec.name)?;
+        }
         let id = match table.take("id") {
             Some(value) => read_id(value, &context.names)?,
             None => format!("{}-{}", kind_spec.name, context.names.faults.len() + 1),
@@ -102,6 +108,16 @@ impl FaultSpec {
         if extent != Extent::Target && !isolates {
             return Err(table.error(
                 "a partition separates a region or a list of members from the rest: remove `shape`",
+            ));
+        }
+        let hits_clients = read_clients(&mut table, kind_spec, &extent)?;
+        let is_one_way = direction
+            .iter()
+            .flat_map(|it| &it.0)
+            .any(|it| *it != Direction::Both);
+        if (hits_clients || matches!(extent, Extent::Link(_))) && (is_one_way || !isolates) {
+            return Err(table.error(
+                "a fault with `link` or `clients` cuts both ways around its target: remove `way` and `shape`",
             ));
         }
         let from = match kind_spec.duration {
@@ -153,6 +169,7 @@ impl FaultSpec {
             rot_target: rot_target.unwrap_or(Choice(vec![RotTarget::Log])),
             node,
             extent,
+            hits_clients,
             from,
             until,
             p_ppm,
@@ -167,6 +184,11 @@ impl FaultSpec {
         self.kind_spec.name
     }
 }
+
+/// The value of `for` in a fault that has no end.
+pub(super) const FOREVER: &str = "forever";
+/// The kinds of fault that can hit the link between two regions, and the clients' connections.
+const ROUTE_KINDS: [&str; 4] = ["partition", "flap", "slow-links", "lossy-links"];
 
 pub(super) const ROT_TARGETS: &[(&str, RotTarget)] = &[
     ("log", RotTarget::Log),
@@ -255,7 +277,16 @@ fn read_partition_keys(
     Ok((shape, table.one_of("way", DIRECTIONS)?))
 }
 
-/// Parses `node` or `region`.
+/// Parses `clients`. A link between two regions carries their clients' connections by default.
+fn read_clients(table: &mut Table<'_>, kind_spec: &Spec, extent: &Extent) -> Parsed<bool> {
+    if !ROUTE_KINDS.contains(&kind_spec.name) {
+        return Ok(false);
+    }
+    let given = table.take("clients").map(|it| it.boolean()).transpose()?;
+    Ok(given.unwrap_or(matches!(extent, Extent::Link(_))))
+}
+
+/// Parses `node`, `region` or `link`.
 fn read_targets(
     table: &mut Table<'_>,
     kind_spec: &Spec,
@@ -264,10 +295,22 @@ fn read_targets(
     if kind_spec.targets_all {
         return Ok((Choice(vec![Target::Any]), Extent::Target));
     }
-    let (target, extent) = match (table.take("node"), table.take("region")) {
+    let (node, region) = (table.take("node"), table.take("region"));
+    if ROUTE_KINDS.contains(&kind_spec.name)
+        && let Some(link) = table.take("link")
+    {
+        if node.or(region).is_some() {
+            return Err(link.error("use only one of `node`, `region` and `link`"));
+        }
+        return read_link(link, context.topology);
+    }
+    let (target, extent) = match (node, region) {
         (Some(_), Some(region)) => return Err(region.error("use either `node` or `region`")),
         (None, Some(region)) => read_region(region, context.topology)?,
-        (Some(node), None) if node.is_array() => read_members(node, &context.names)?,
+        (Some(node), None) if node.is_array() => {
+            let numbers = context.names.read_members(node)?;
+            (Target::Member(numbers[0]), Extent::Members(numbers))
+        }
         (_, None) => return Ok((read_node(table, &context.names)?, Extent::Target)),
     };
     if kind_spec.changes_members {
@@ -278,7 +321,7 @@ fn read_targets(
 }
 
 fn read_region(value: Value<'_>, topology: Option<&Topology>) -> Parsed<(Target, Extent)> {
-    let Some((topology, members)) = topology.and_then(|it| Some((it, it.members()?))) else {
+    let Some(topology) = topology.filter(|it| !it.regions.is_empty()) else {
         return Err(value.error("the scenario has no regions: add [[region]] tables"));
     };
     let [leader, any] = CHOSEN_REGIONS;
@@ -287,7 +330,7 @@ fn read_region(value: Value<'_>, topology: Option<&Topology>) -> Parsed<(Target,
         (any, (Target::Any, Extent::Region)),
     ];
     for (index, region) in topology.regions.iter().enumerate() {
-        if let Some(first) = (1..=members).find(|it| topology.region_of(*it) == index) {
+        if let Some(first) = topology.first_member_in(&[index]) {
             let all = (first..first + region.members).collect();
             names.push((&region.name, (Target::Member(first), Extent::Members(all))));
         }
@@ -295,20 +338,11 @@ fn read_region(value: Value<'_>, topology: Option<&Topology>) -> Parsed<(Target,
     value.one_of(&names)
 }
 
-fn read_members(value: Value<'_>, names: &Names<'_>) -> Parsed<(Target, Extent)> {
-    let expected = format!(
-        "members from \"m1\" to \"m{}\", each listed once",
-        names.members
-    );
-    let mut numbers = Vec::new();
-    for item in value.array(&expected)? {
-        let number = names.member(item.text(&expected)?);
-        let number = number.filter(|it| !numbers.contains(it));
-        numbers.push(number.ok_or_else(|| item.unexpected(&expected))?);
-    }
-    match numbers.first() {
-        Some(&first) => Ok((Target::Member(first), Extent::Members(numbers))),
-        None => Err(value.error("`node` is empty: list at least one member")),
+fn read_link(value: Value<'_>, topology: Option<&Topology>) -> Parsed<(Choice<Target>, Extent)> {
+    let ends = read_pair(value, topology.map_or(&[], |it| &it.regions))?;
+    match topology.and_then(|it| it.first_member_in(&ends)) {
+        Some(first) => Ok((Choice(vec![Target::Member(first)]), Extent::Link(ends))),
+        None => Err(value.error("neither region has members, so nothing uses this link")),
     }
 }
 
@@ -393,6 +427,16 @@ fn read_from(table: &mut Table<'_>, context: &FaultContext<'_>) -> Parsed<Start>
     Ok(Start::At(number))
 }
 
+fn read_length(value: Value<'_>, kind_spec: &Spec) -> Parsed<Until> {
+    if value.text("") != Ok(FOREVER) {
+        return Ok(Until::For(value.number(Unit::Duration(1))?));
+    }
+    match kind_spec.name {
+        "rolling-restart" => Err(value.unexpected("the time in which all members restart")),
+        _ => Ok(Until::End),
+    }
+}
+
 fn read_until(
     table: &mut Table<'_>,
     kind_spec: &Spec,
@@ -405,12 +449,12 @@ fn read_until(
     }
     let mut found = Vec::new();
     if let Some(value) = table.take("for") {
-        found.push(Until::For(value.number(Unit::Duration(1))?));
+        found.push(read_length(value, kind_spec)?);
     }
     if kind_spec.duration == FaultDuration::Downtime
         && let Some(value) = table.take("restart_after")
     {
-        found.push(Until::For(value.number(Unit::Duration(1))?));
+        found.push(read_length(value, kind_spec)?);
     }
     if let Some(value) = table.take("until") {
         if is_when(value) {
@@ -438,7 +482,7 @@ fn read_until(
     // The short default downtime would make the loss of a region look harmless.
     if is_deployment && found.is_empty() && kind_spec.duration == FaultDuration::Downtime {
         return Err(table.error(
-            "say how long the members stay down: set `for`, such as \"30s\", or \"1h\" for good",
+            "say how long the members stay down: set `for`, such as \"30s\", or \"forever\"",
         ));
     }
     Ok(found.pop().unwrap_or(match kind_spec.name {

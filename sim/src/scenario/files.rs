@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{Scenario, ScenarioError};
+use super::{Naming, Scenario, ScenarioError};
 
 /// Directory that is searched when a scenario is given by name only.
 const DIRECTORY: &str = "scenarios";
@@ -49,8 +49,7 @@ pub fn find(path: &str) -> Result<Vec<Scenario>, ScenarioError> {
     }
 }
 
-/// Loads one scenario file, and checks that its `name` matches the file name. Of a file with
-/// variants, this returns the first.
+/// Loads one scenario file. Of a file with variants, this returns the first.
 pub fn read(path: &Path) -> Result<Scenario, ScenarioError> {
     Ok(read_variants(path)?.swap_remove(0))
 }
@@ -60,19 +59,7 @@ fn read_variants(path: &Path) -> Result<Vec<Scenario>, ScenarioError> {
     let text = fs::read_to_string(path).map_err(|error| {
         ScenarioError::for_file(&file, format!("cannot read the scenario: {error}"))
     })?;
-    let scenarios = Scenario::parse_variants(&file, &text)?;
-    let stem = path.file_stem().unwrap_or_default().to_string_lossy();
-    let first = &scenarios[0];
-    let name = first.variant().map_or(&first.name, |it| &it.scenario);
-    if stem != *name {
-        return Err(ScenarioError::for_file(
-            &file,
-            format!(
-                "the name \"{name}\" does not match the file name: set `name = \"{stem}\"` or rename the file"
-            ),
-        ));
-    }
-    Ok(scenarios)
+    Scenario::parse_variants(&file, &text, Naming::ByFile)
 }
 
 fn files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {

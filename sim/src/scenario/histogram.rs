@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 /// Counts durations in nanoseconds, each rounded up to three significant digits.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Histogram(pub(crate) BTreeMap<u64, u64>);
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Histogram(BTreeMap<u64, u64>);
 
 impl Histogram {
     pub(crate) fn add(&mut self, duration_ns: u64) {
@@ -22,9 +24,13 @@ impl Histogram {
         }
     }
 
+    pub(crate) fn count(&self) -> u64 {
+        self.0.values().sum()
+    }
+
     /// Returns the smallest duration that at least `per_mille` of the samples do not exceed.
     pub(crate) fn percentile(&self, per_mille: u64) -> Option<Duration> {
-        let rank = (self.0.values().sum::<u64>() * per_mille).div_ceil(1000);
+        let rank = (self.count() * per_mille).div_ceil(1000);
         let mut seen = 0;
         for (duration_ns, count) in &self.0 {
             seen += count;

@@ -12,6 +12,7 @@
 
 pub mod availability;
 pub(crate) mod bounds;
+pub mod calibrated;
 pub mod chaos;
 pub mod coverage;
 mod deployment;
@@ -28,14 +29,17 @@ mod source;
 mod table;
 #[cfg(test)]
 mod tests;
+mod traffic;
 pub mod variants;
 mod when;
 pub mod write;
 
+use std::path::Path;
+
 use toml::de::DeTable;
 
-use bounds::Bounds;
-use fault::{FaultContext, FaultSpec};
+use bounds::{AllBounds, Bounds};
+use fault::{FaultContext, FaultSpec, Until};
 use load::LoadSpec;
 use plan::SwarmSpec;
 use sampler::Sampler;
@@ -47,6 +51,8 @@ use when::Names;
 
 use crate::case::deployment::{Deployment, TrafficWork};
 use crate::case::options::Case;
+use crate::case::options::length::ENDLESS_NS;
+use crate::case::plan::FOREVER_NS;
 use crate::runtime::action::{Spec, VOTERS_MAX};
 use crate::runtime::decisions::{RandomSources, SOURCES};
 use crate::runtime::units::{Number, Unit};
@@ -61,12 +67,24 @@ pub use when::condition;
 const FORMAT: i64 = 1;
 
 /// The most requests that `[[traffic]]` may send in one run. The checkers keep all of them.
-const REQUESTS_MAX: u64 = 200_000;
+const REQUESTS_MAX: u64 = 400_000;
+
+/// Enough seeds to reach most values of a range, however many seeds will run.
+const SAMPLED_SEEDS: u64 = 100;
+
+/// The source of a scenario's name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Naming {
+    /// A copy of a file must not overwrite the reports of the original.
+    ByFile,
+    /// The key `name`, if the text has one.
+    ByKey,
+}
 
 /// A parsed and validated scenario.
 #[derive(Clone, Debug)]
 pub struct Scenario {
-    /// The scenario's name, which equals its file name without `.toml`. For a variant, the name and
+    /// The scenario's name, which is its file name without `.toml`. For a variant, the name and
     /// the file end in `@` and the variant's number.
     pub name: String,
     /// The path of the scenario file, as the user gave it.
@@ -84,7 +102,7 @@ pub struct Scenario {
     /// The coverage that the scenario requires: properties to check, situations to reach and faults
     /// to inject. Each requirement must be met by at least one run of the scenario.
     pub expectations: Expectations,
-    pub(crate) bounds: Bounds,
+    pub(crate) bounds: AllBounds,
     variant: Option<Variant>,
     random_sources: RandomSources,
     settings: Settings,
@@ -97,11 +115,11 @@ impl Scenario {
     /// Parses and validates a scenario. `file` is the name to use in error messages. Of a scenario
     /// with variants, this returns the first; [`find`] returns all.
     pub fn parse(file: &str, text: &str) -> Result<Self, ScenarioError> {
-        Ok(Self::parse_variants(file, text)?.swap_remove(0))
+        Ok(Self::parse_variants(file, text, Naming::ByKey)?.swap_remove(0))
     }
 
     /// Returns each variant of a scenario, or the scenario alone.
-    fn parse_variants(file: &str, text: &str) -> Parsed<Vec<Self>> {
+    fn parse_variants(file: &str, text: &str, naming: Naming) -> Parsed<Vec<Self>> {
         let source = Source { file, text };
         let parsed = DeTable::parse(text).map_err(|error| source.syntax_error(&error))?;
         let mut scenarios = Vec::new();
@@ -109,7 +127,7 @@ impl Scenario {
             let mut table = parsed.get_ref().clone();
             let selection = Selection::apply(&source, &mut table, scenarios.len())?;
             let root = Table::new(&source, "the scenario", 0..0, &table);
-            let mut scenario = Self::read_table(&source, root)?;
+            let mut scenario = Self::read_table(&source, root, naming)?;
             let Some(count) = selection.count else {
                 return Ok(vec![scenario]);
             };
@@ -127,30 +145,34 @@ impl Scenario {
         }
     }
 
-    fn read_table<'s>(source: &Source<'s>, mut root: Table<'s>) -> Parsed<Self> {
-        let name = read_header(&mut root)?;
-        let bases = [
-            ("steady", Base::Steady),
-            ("plain", Base::Plain),
-            ("production", Base::Production),
-            ("swarm", Base::Swarm),
-        ];
-        let base = root.take("base").map(|value| value.one_of(&bases));
-        let base = base.transpose()?.unwrap_or(Base::Steady);
+    fn read_table<'s>(source: &Source<'s>, mut root: Table<'s>, naming: Naming) -> Parsed<Self> {
+        let given_name = read_header(&mut root)?.filter(|_| naming == Naming::ByKey);
+        let stem = Path::new(source.file).file_stem().unwrap_or_default();
+        let name = given_name.unwrap_or_else(|| stem.to_string_lossy().into_owned());
+        let base = read_base(&mut root)?;
         let seed = root.take("seed").map(read_seed).transpose()?;
         let sources = root.take("chance").map(read_random_sources).transpose()?;
-        let settings = Settings::read(base, &mut root)?;
+        let mut settings = Settings::read(base, &mut root)?;
+        let mut bounds = AllBounds::default();
+        for table in root.tables("traffic")? {
+            let regions = settings.deployment.regions();
+            let (traffic, own) = traffic::read(table, regions, settings.min_members())?;
+            settings.deployment.traffic.push(traffic);
+            bounds.tables.push(own);
+        }
         let loads = root.tables("load")?;
         let loads = loads.into_iter().map(LoadSpec::read);
         let loads = loads.collect::<Result<Vec<_>, _>>()?;
-        let faults = read_faults(&settings, root.tables("fault")?)?;
-        let swarm = root.table("swarm")?.map(SwarmSpec::read).transpose()?;
+        let (fault_tables, swarm) = (root.tables("fault")?, root.table("swarm")?);
+        let mut expect = root.table("expect")?;
+        if let Some(expect) = &mut expect {
+            bounds.shared = Bounds::read(expect)?;
+        }
+        let faults = read_faults(&settings, &bounds, fault_tables)?;
+        let swarm = swarm.map(|it| SwarmSpec::read(it, base == Base::Production));
+        let swarm = swarm.transpose()?;
         let mut kinds: Vec<_> = faults.iter().map(FaultSpec::kind_name).collect();
         kinds.extend(swarm.iter().flat_map(|swarm| swarm.kinds.iter().copied()));
-        let mut expect = root.table("expect")?;
-        let bounds = expect.as_mut().map(Bounds::read).transpose()?;
-        let bounds = bounds.unwrap_or_default();
-        check_traffic(&root, &settings, &bounds)?;
         let expectations = Expectations::read(expect, kinds)?;
         let (mut simulation, mut server_tier) = (None, None);
         if let Some(mut skip) = root.table("skip")? {
@@ -161,12 +183,13 @@ impl Scenario {
         }
         let no_load = root
             .error("the scenario has no workload: add at least one [[load]] or [[traffic]] table");
+        let (traffic, expect) = (root.peek("traffic"), root.peek("expect"));
         root.finish()?;
         let has_workload = !loads.is_empty() || !settings.deployment.traffic.is_empty();
         if !has_workload && !expectations.faults.contains(&"backup-script") {
             return Err(no_load);
         }
-        Ok(Self {
+        let scenario = Self {
             name,
             file: source.file.to_owned(),
             about: first_comment(source.text),
@@ -181,7 +204,35 @@ impl Scenario {
             loads,
             faults,
             swarm,
-        })
+        };
+        expect.map_or(Ok(()), |it| scenario.check_lease_bound(it))?;
+        traffic.map_or(Ok(()), |it| scenario.check_request_count(it))?;
+        Ok(scenario)
+    }
+
+    fn check_lease_bound(&self, expect: Value<'_>) -> Parsed<()> {
+        let mut traffic = self.settings.deployment.traffic.iter();
+        let has_leases = traffic.any(|it| matches!(it.work, TrafficWork::Leases(_)));
+        if self.bounds.shared.lost_leases.is_some() && !has_leases {
+            return Err(
+                expect.error("`max_lost_leases` needs a [[traffic]] of kind \"keep-alive\"")
+            );
+        }
+        Ok(())
+    }
+
+    fn check_request_count(&self, traffic: Value<'_>) -> Parsed<()> {
+        let lengths = (0..SAMPLED_SEEDS).map(|seed| self.sample(seed).options.safety_ns);
+        let seconds = lengths.max().unwrap_or(0).div_ceil(1_000_000_000);
+        let requests = self.settings.deployment.request_rate() * seconds;
+        if requests > REQUESTS_MAX {
+            return Err(traffic.error(format!(
+                "the traffic sends {requests} requests in a run of {seconds} s, and the limit is \
+                 {REQUESTS_MAX}: lower `rate` or `safety`, or shorten the faults. For a fault that \
+                 never ends, set `for = \"forever\"`"
+            )));
+        }
+        Ok(())
     }
 
     /// Resolves the scenario's random choices for `seed`.
@@ -194,12 +245,18 @@ impl Scenario {
         let groups = (1..).zip(&self.loads);
         let groups = groups.map(|(number, load)| load.group(sampler, &format!("load.{number}")));
         options.load.groups = groups.collect();
-        let (faults, _) = plan::plan(&self.faults, sampler, options.safety_ns);
+        // Only a measured run can outlast its planned end.
+        let endless_ns = match options.is_measured() {
+            true => FOREVER_NS,
+            false => options.safety_ns,
+        };
+        let (faults, _) = plan::plan(&self.faults, sampler, endless_ns);
         options.plan = faults;
         if let Some(swarm) = &self.swarm {
             let swarm_faults = swarm.plan(sampler, options.members, options.safety_ns);
             options.plan.extend(swarm_faults);
         }
+        options.fit_to_faults();
         case
     }
 
@@ -215,7 +272,12 @@ impl Scenario {
 
     /// Returns whether `[expect]` bounds the failed requests or their latency.
     pub fn bounds_requests(&self) -> bool {
-        self.bounds.counts_requests()
+        self.bounds.shared.counts_requests()
+    }
+
+    /// Returns whether a bound applies to the closed-loop clients, because no traffic measures it.
+    pub fn bounds_load(&self) -> bool {
+        self.bounds.shared.needs_requests() && self.settings.deployment.request_rate() == 0
     }
 
     /// Returns whether the scenario is run for its figures, and not only for its verdict.
@@ -226,7 +288,7 @@ impl Scenario {
 
     /// Returns the number of operations that each `[[load]]` with a `rate` asks for in `seed`.
     pub fn requested_operations(&self, seed: u64) -> Vec<Option<f64>> {
-        let seconds = self.settings.sample(seed).options.safety_ns as f64 / 1e9;
+        let seconds = self.sample(seed).options.safety_ns as f64 / 1e9;
         let rates = (1..).zip(&self.loads);
         let rates =
             rates.map(|(number, it)| it.rate(Sampler::new(seed), &format!("load.{number}")));
@@ -257,10 +319,8 @@ impl Scenario {
     /// Returns the warnings to print before running `seeds`: one for each impossible setting, and
     /// one if the scenario has bounds that the caller does not check.
     pub fn warnings(&self, seeds: impl Iterator<Item = u64>, checks_bounds: bool) -> Vec<String> {
-        /// Enough seeds to reach most values of a range, however many seeds will run.
-        const SEEDS_MAX: usize = 100;
         let mut found = std::collections::BTreeMap::new();
-        for seed in seeds.take(SEEDS_MAX) {
+        for seed in seeds.take(SAMPLED_SEEDS as usize) {
             for (key, problem) in settings::impossible(&self.settings.sample(seed).options) {
                 let text = format!("with seed {seed}, `{key}` {problem}");
                 found.entry(key).or_insert(text);
@@ -270,7 +330,14 @@ impl Scenario {
         if !checks_bounds && self.has_bounds() {
             all.push("the bounds in [expect] are not checked here; use plain `quorate-sim run`");
         }
-        if self.bounds.failed_ppm.is_some() && self.settings.deployment.request_rate() == 0 {
+        let deployment = &self.settings.deployment;
+        if !deployment.traffic.is_empty() && !deployment.is_production {
+            all.push("only `base = \"production\"` yields figures that match real processes");
+        }
+        if self.has_endless_length() {
+            all.push("a fault of an hour or more never ends; to say so, set `for = \"forever\"`");
+        }
+        if self.bounds.shared.failed_ppm.is_some() && deployment.request_rate() == 0 {
             all.push(
                 "`max_failed_requests` understates an outage, because a [[load]] sends nothing \
                  while it waits; use [[traffic]]",
@@ -278,41 +345,48 @@ impl Scenario {
         }
         Vec::from_iter(all.iter().map(|it| format!("warning: {}: {it}", self.file)))
     }
-}
 
-/// Checks that the traffic can be simulated, and that it measures the bound on leases.
-fn check_traffic(root: &Table<'_>, settings: &Settings, bounds: &Bounds) -> Parsed<()> {
-    let deployment = &settings.deployment;
-    let mut traffic = deployment.traffic.iter();
-    let has_leases = traffic.any(|it| matches!(it.work, TrafficWork::Leases { .. }));
-    if let Some(expect) = root.peek("expect")
-        && bounds.lost_leases.is_some()
-        && !has_leases
-    {
-        return Err(expect.error("`max_lost_leases` needs a [[traffic]] of kind \"keep-alive\""));
-    }
-    // The swarm base has no fixed duration, but its runs are short.
-    let seconds = Some(settings.max_safety_ns()).filter(|it| *it < i64::MAX);
-    let seconds = seconds.map_or(1, |it| (it as u64).div_ceil(1_000_000_000));
-    let requests = deployment.request_rate() * seconds;
-    match root.peek("traffic") {
-        Some(traffic) if requests > REQUESTS_MAX => Err(traffic.error(format!(
-            "the traffic sends {requests} requests per run, and the limit is {REQUESTS_MAX}: lower \
-             `rate`, or `safety` in [time]"
-        ))),
-        _ => Ok(()),
+    /// Returns whether a fault has a length that a measured run treats as endless.
+    fn has_endless_length(&self) -> bool {
+        let endless_ns = (ENDLESS_NS as i64).max(self.settings.max_safety_ns());
+        let mut faults = self
+            .faults
+            .iter()
+            .filter(|it| it.kind_name() != "rolling-restart");
+        let is_long = |it: &FaultSpec| match &it.until {
+            Until::For(length) | Until::At(length) => length.max() >= endless_ns,
+            Until::End | Until::When(..) => false,
+        };
+        self.settings.are_measured(&self.bounds) && faults.any(is_long)
     }
 }
 
-/// Checks the format version, and returns the scenario's name.
-fn read_header(root: &mut Table<'_>) -> Parsed<String> {
+/// A file that describes a deployment expects the server's defaults.
+fn read_base(root: &mut Table<'_>) -> Parsed<Base> {
+    let bases = [
+        ("steady", Base::Steady),
+        ("plain", Base::Plain),
+        ("production", Base::Production),
+        ("swarm", Base::Swarm),
+    ];
+    let mut keys = ["region", "link", "traffic"].into_iter();
+    match root.take("base") {
+        Some(value) => value.one_of(&bases),
+        None if keys.any(|key| root.peek(key).is_some()) => Ok(Base::Production),
+        None => Ok(Base::Steady),
+    }
+}
+
+/// Checks the format version, and returns the scenario's `name`.
+fn read_header(root: &mut Table<'_>) -> Parsed<Option<String>> {
     let format = root.require("format", "`format = 1`")?;
     let expected = Unit::Count(FORMAT, FORMAT);
     format
         .number(expected)
         .map_err(|_| format.unexpected("1, the only format version that this build supports"))?;
-    let name = root.require("name", "the scenario's name as a string")?;
-    Ok(name.text("the scenario's name as a string")?.to_owned())
+    let name = root.take("name");
+    let name = name.map(|it| it.text("the scenario's name as a string"));
+    Ok(name.transpose()?.map(str::to_owned))
 }
 
 fn read_seed(value: Value<'_>) -> Parsed<u64> {
@@ -335,7 +409,16 @@ fn read_random_sources(value: Value<'_>) -> Parsed<RandomSources> {
     }))
 }
 
-fn read_faults(settings: &Settings, tables: Vec<Table<'_>>) -> Parsed<Vec<FaultSpec>> {
+fn read_faults(
+    settings: &Settings,
+    bounds: &AllBounds,
+    tables: Vec<Table<'_>>,
+) -> Parsed<Vec<FaultSpec>> {
+    // A measured run lasts as long as its faults need.
+    let safety_ns = match settings.are_measured(bounds) && !settings.has_safety() {
+        true => i64::MAX,
+        false => settings.max_safety_ns(),
+    };
     let mut faults: Vec<FaultSpec> = Vec::new();
     let mut ids = Vec::new();
     for table in tables {
@@ -347,7 +430,8 @@ fn read_faults(settings: &Settings, tables: Vec<Table<'_>>) -> Parsed<Vec<FaultS
                 members: settings.min_members() + u64::from(adds_members) * VOTERS_MAX,
                 faults: &ids,
             },
-            safety_ns: settings.max_safety_ns(),
+            safety_ns,
+            is_production: settings.deployment.is_production,
             topology: settings.deployment.topology.as_ref(),
         };
         let fault = FaultSpec::read(table, &context)?;

@@ -1,6 +1,7 @@
 //! Resolves a scenario's `[[fault]]` tables into the fault plan for one seed: the list of concrete
 //! faults that the run injects.
 
+use super::calibrated;
 use super::fault::{FaultSpec, Start, Until};
 use super::sampler::Sampler;
 use super::source::Parsed;
@@ -25,7 +26,7 @@ pub(super) struct SwarmSpec {
 }
 
 impl SwarmSpec {
-    pub(super) fn read(mut table: Table<'_>) -> Parsed<Self> {
+    pub(super) fn read(mut table: Table<'_>, is_production: bool) -> Parsed<Self> {
         let names: Vec<_> = KINDS.iter().map(|name| (*name, *name)).collect();
         let expected = "an array of fault kinds such as [\"crash\", \"partition\"]";
         let value = table.require("kinds", expected)?;
@@ -34,7 +35,10 @@ impl SwarmSpec {
             return Err(value.error("`kinds` is empty: list at least one fault kind"));
         }
         let kinds = items.iter().map(|item| item.one_of(&names));
-        let kinds = kinds.collect::<Result<_, _>>()?;
+        let kinds: Vec<_> = kinds.collect::<Result<_, _>>()?;
+        for (item, kind) in items.iter().zip(&kinds).filter(|_| is_production) {
+            calibrated::check_kind(*item, kind)?;
+        }
         let every = table.number("every", Unit::Duration(MILLISECOND))?;
         let duration = table.number("lasts", Unit::Duration(MILLISECOND))?;
         table.finish()?;
@@ -58,11 +62,12 @@ impl SwarmSpec {
 
 /// Decides which of a scenario's faults to inject for one seed. Returns the faults to inject, and
 /// the IDs of the omitted faults. Each fault is included with the probability that its `p` setting
-/// gives. A fault that refers to an omitted fault is always omitted too.
+/// gives. A fault that refers to an omitted fault is always omitted too. `endless_ns` is the length
+/// of a fault that has no end.
 pub(super) fn plan(
     faults: &[FaultSpec],
     sampler: Sampler,
-    safety_ns: u64,
+    endless_ns: u64,
 ) -> (Vec<Fault>, Vec<String>) {
     let (mut plan, mut absent) = (Vec::new(), Vec::new());
     // One element for each `[[fault]]` table of the scenario file. A table can add its fault to the
@@ -73,7 +78,7 @@ pub(super) fn plan(
         let name = format!("fault.{}", spec.id);
         let stream = &mut sampler.stream(&format!("{name}.p"));
         let first = plan.len();
-        let mut add = || spec.add(sampler, &name, safety_ns, &plan_indexes, &mut plan);
+        let mut add = || spec.add(sampler, &name, endless_ns, &plan_indexes, &mut plan);
         if stream.chance(spec.p_ppm as u32) && add().is_some() {
             plan_indexes.push(Some(first));
         } else {
@@ -98,7 +103,7 @@ impl FaultSpec {
         &self,
         sampler: Sampler,
         name: &str,
-        safety_ns: u64,
+        endless_ns: u64,
         plan_indexes: &[Option<usize>],
         plan: &mut Vec<Fault>,
     ) -> Option<()> {
@@ -116,7 +121,7 @@ impl FaultSpec {
             // will have in the fault schedule (`plan`).
             let own_index = Some(plan.len() + added.len());
             let with_own: Vec<_> = plan_indexes.iter().copied().chain([own_index]).collect();
-            let until = self.until(sampler, &name, &with_own, &from, safety_ns)?;
+            let until = self.until(sampler, &name, &with_own, &from, endless_ns)?;
             let target = match sampler.choice(&format!("{name}.node"), &self.node) {
                 Target::SameAs(fault) => Target::SameAs(plan_indexes[fault]?),
                 Target::NotSameAs(fault) => Target::NotSameAs(plan_indexes[fault]?),
@@ -132,6 +137,7 @@ impl FaultSpec {
                 action,
                 target,
                 extent: self.extent.clone(),
+                hits_clients: self.hits_clients,
                 from,
                 until,
             });
@@ -206,12 +212,12 @@ impl FaultSpec {
         name: &str,
         plan_indexes: &[Option<usize>],
         from: &Trigger,
-        safety_ns: u64,
+        endless_ns: u64,
     ) -> Option<Trigger> {
         let name = format!("{name}.until");
         Some(match &self.until {
             _ if !self.kind_spec.duration.is_configurable() => Trigger::At(0),
-            Until::End => Trigger::At(safety_ns),
+            Until::End => Trigger::At(endless_ns),
             Until::For(length) => Trigger::At(sampler.number(&name, length) as u64),
             Until::At(at) => {
                 let at = sampler.number(&name, at) as u64;

@@ -11,9 +11,11 @@
 
 use std::time::Duration;
 
+use quorate_core::decisions::timeouts;
 use quorate_core::protocol::interface::APPEND_BYTES_MAX;
 
-use super::bounds::Bounds;
+use super::bounds::AllBounds;
+use super::calibrated;
 use super::sampler::{Choice, Sampler};
 use super::slot::FieldRef;
 use super::source::Parsed;
@@ -137,7 +139,7 @@ impl Settings {
             _ => Number::OneOf(flags.into_iter().map(i64::from).collect()),
         };
         let deployment = super::deployment::read(root, base == Base::Production)?;
-        let mut values = Vec::new();
+        let (mut values, mut leader) = (Vec::new(), None);
         for (title, settings) in TABLES {
             let Some(mut table) = root.table(title)? else {
                 continue;
@@ -151,15 +153,38 @@ impl Settings {
             }
             if *title == "cluster" {
                 values.extend(read_timeout_flags(&mut table)?);
+                leader = table.take("leader");
+            }
+            if base == Base::Production {
+                calibrated::check_settings(&table)?;
             }
             check_against_topology(&table, &deployment)?;
             table.finish()?;
         }
-        Ok(Self {
+        let mut settings = Self {
             base,
             values,
             deployment,
-        })
+        };
+        let (regions, members) = (settings.deployment.regions(), settings.min_members());
+        let place = leader.map(|it| super::deployment::read_place(it, regions, members));
+        settings.deployment.first_leader = place.transpose()?;
+        Ok(settings)
+    }
+
+    /// Returns whether runs with these settings and `bounds` exist for their figures.
+    pub(super) fn are_measured(&self, bounds: &AllBounds) -> bool {
+        let Deployment {
+            is_production,
+            traffic,
+            ..
+        } = &self.deployment;
+        *is_production || !traffic.is_empty() || !bounds.is_empty()
+    }
+
+    /// Returns whether the file sets the length of its runs.
+    pub(super) fn has_safety(&self) -> bool {
+        self.number("safety").is_some()
     }
 
     fn number(&self, key: &str) -> Option<&Number> {
@@ -215,21 +240,20 @@ impl Settings {
     }
 
     /// Gives a run the overtime that it needs to measure its traffic and its `bounds`.
-    pub(super) fn add_overtime(&self, options: &mut Options, bounds: &Bounds) {
-        let is_measured = !bounds.is_empty() || !self.deployment.traffic.is_empty();
-        if is_measured && self.number("overtime").is_none() {
+    pub(super) fn add_overtime(&self, options: &mut Options, bounds: &AllBounds) {
+        if self.are_measured(bounds) && self.number("overtime").is_none() {
             options.overtime_ns = OVERTIME_NS;
         }
         for traffic in &self.deployment.traffic {
             // By then, the request has failed or the lease is lost.
             let result_ns = match traffic.work {
                 TrafficWork::Requests(requests) => requests.deadline_ns,
-                TrafficWork::Leases { ttl, .. } => (ttl + 2) * SECOND,
+                TrafficWork::Leases(leases) => (leases.ttl.as_secs() + 2) * SECOND,
             };
             options.overtime_ns = options.overtime_ns.max(result_ns);
         }
         // An outage that outlasts the overtime then exceeds its bound.
-        if let Some(outage) = bounds.outage {
+        if let Some(outage) = bounds.outage_max() {
             let overtime_ns = outage.as_nanos() as u64 + MILLISECOND;
             options.overtime_ns = options.overtime_ns.max(overtime_ns);
         }
@@ -241,8 +265,13 @@ impl Settings {
 fn read_timeout_flags(table: &mut Table<'_>) -> Parsed<Vec<(&'static Setting, Number)>> {
     let milliseconds = |table: &mut Table<'_>, key| {
         let read = |value: Value<'_>| {
-            let number = value.one_number(Unit::Count(1, 50_000));
-            number.map_err(|_| value.unexpected("milliseconds from 1 to 50000, as for the flag"))
+            let nanos = value.one_number(Unit::Duration(1)).ok();
+            let whole = nanos.filter(|it| it % MILLISECOND as i64 == 0);
+            let given = whole.map(|it| it / MILLISECOND as i64);
+            let given = given.or(value.one_number(Unit::Count(1, i64::MAX)).ok());
+            let expected = "whole milliseconds up to 50 s, such as 1000 or \"1s\"";
+            let given = given.filter(|it| *it <= 50_000);
+            given.ok_or_else(|| value.unexpected(expected))
         };
         table.take(key).map(read).transpose()
     };
@@ -410,12 +439,10 @@ fn production() -> Options {
 
 /// Returns the request timeout to use when a scenario sets none.
 fn default_request_timeout(options: &Options) -> Duration {
-    let seconds = if options.deployment.is_production {
-        5
-    } else {
-        2
-    };
-    Duration::from_secs(seconds) + 2 * options.election()
+    match options.deployment.is_production {
+        true => timeouts::request(options.election()),
+        false => Duration::from_secs(2) + 2 * options.election(),
+    }
 }
 
 /// Formats the settings of `case` as TOML tables. Omits those that its base implies.
@@ -437,7 +464,11 @@ pub(super) fn write(mut case: Case) -> String {
             let value = unit.map_or((number == 1).to_string(), |it| it.format(number as i64));
             Some(format!("{key} = {value}\n"))
         });
-        let lines: String = lines.collect();
+        let mut lines: String = lines.collect();
+        let deployment = &case.options.deployment;
+        if let Some(place) = deployment.first_leader.filter(|_| *title == "cluster") {
+            lines += &format!("leader = \"{}\"\n", deployment.name_of(place));
+        }
         if !lines.is_empty() {
             text += &format!("\n[{title}]\n{lines}");
         }

@@ -60,6 +60,24 @@ pub(super) struct Names<'a> {
 }
 
 impl Names<'_> {
+    /// Reads a list of members that is not empty, and returns their numbers.
+    pub(super) fn read_members(&self, value: Value<'_>) -> Parsed<Vec<u64>> {
+        let expected = format!(
+            "members from \"m1\" to \"m{}\", each listed once",
+            self.members
+        );
+        let mut numbers = Vec::new();
+        for item in value.array(&expected)? {
+            let number = self.member(item.text(&expected)?);
+            let number = number.filter(|it| !numbers.contains(it));
+            numbers.push(number.ok_or_else(|| item.unexpected(&expected))?);
+        }
+        match numbers.is_empty() {
+            true => Err(value.error("the list is empty: name at least one member")),
+            false => Ok(numbers),
+        }
+    }
+
     /// Parses a member name such as `m2` into its one-based number, if that member exists.
     pub(super) fn member(&self, name: &str) -> Option<u64> {
         let number = name.strip_prefix('m')?.parse::<u64>().ok()?;

@@ -7,7 +7,7 @@
 //!
 //! The file omits every setting that has its default value under its `base`.
 
-use super::fault::{ALTERATIONS, DIRECTIONS, ROT_TARGETS, SHAPES, SPLIT};
+use super::fault::{ALTERATIONS, DIRECTIONS, FOREVER, ROT_TARGETS, SHAPES, SPLIT};
 use super::load::{TARGETS, extra_field, extra_keys};
 use super::{FORMAT, settings, when};
 use crate::case::load::{Group, WatchStart, Work};
@@ -65,6 +65,12 @@ fn comment(about: &str) -> String {
 fn name<T: PartialEq>(table: &[(&'static str, T)], it: &T) -> &'static str {
     let found = table.iter().find(|(_, known)| known == it);
     found.expect("the table names every value").0
+}
+
+/// Formats the members with these numbers as a TOML array.
+pub(super) fn member_list(numbers: &[u64]) -> String {
+    let names = Vec::from_iter(numbers.iter().map(|it| format!("\"m{it}\"")));
+    format!("[{}]", names.join(", "))
 }
 
 fn load(group: &Group) -> String {
@@ -150,13 +156,17 @@ fn fault(fault: &Fault, number: usize, ids: &[String], options: &Options) -> Str
         _ if kind_spec.targets_all => {}
         (Extent::Target, None) => {}
         (Extent::Target, Some(node)) => text += &format!("node = \"{node}\"\n"),
-        (Extent::Members(numbers), _) => {
-            let names = Vec::from_iter(numbers.iter().map(|it| format!("\"m{it}\"")));
-            text += &format!("node = [{}]\n", names.join(", "));
+        (Extent::Members(numbers), _) => text += &format!("node = {}\n", member_list(numbers)),
+        (Extent::Link(ends), _) => {
+            let [one, other] = ends.map(|it| &options.deployment.regions()[it].name);
+            text += &format!("link = [\"{one}\", \"{other}\"]\n");
         }
         (Extent::Region, node) => {
             text += &format!("region = \"{}\"\n", node.as_deref().unwrap_or("any"));
         }
+    }
+    if fault.hits_clients != matches!(fault.extent, Extent::Link(_)) {
+        text += &format!("clients = {}\n", fault.hits_clients);
     }
     match &fault.action {
         Action::Partition(shape, direction) | Action::Flap(shape, direction, _) => {
@@ -178,11 +188,12 @@ fn fault(fault: &Fault, number: usize, ids: &[String], options: &Options) -> Str
         _ => {}
     }
     text += &format!("from = {}\n", format_trigger(&fault.from, ids));
-    let lasts_to_the_end = fault.until == Trigger::At(options.safety_ns);
+    let lasts_to_the_end = !options.is_measured() && fault.until == Trigger::At(options.safety_ns);
     let key = match (kind_spec.duration, &fault.until) {
         (FaultDuration::Setting | FaultDuration::Instant | FaultDuration::Outage, _) => {
             return text;
         }
+        (_, Trigger::At(FOREVER_NS)) => return text + &format!("for = \"{FOREVER}\"\n"),
         (FaultDuration::Downtime, Trigger::At(_)) => "restart_after",
         (FaultDuration::Interval, Trigger::At(_))
             if lasts_to_the_end && kind != "rolling-restart" =>

@@ -204,6 +204,7 @@ fn bit_rot_plan(point: u64) -> Vec<Fault> {
         action,
         target,
         extent: Extent::Target,
+        hits_clients: false,
         from: Trigger::At(at_ns),
         until: Trigger::At(0),
     };

@@ -10,14 +10,17 @@ const REGIONS: &str = "link = [{ rtt = '60ms' }]\nregion = [{ name = 'east', mem
     { name = 'west', members = 2 }, { name = 'mid', members = 1 }, { name = 'apps', members = 0 }]";
 const PUTS: &str = "traffic = [{ kind = 'put', region = 'apps', rate = 50, deadline = '3s' }]";
 
-/// Runs a scenario on the production base for 8 s, and returns the rows of its comparison.
-fn compare(name: &str, body: &str) -> Vec<Value> {
-    let path = scenario(
+/// Runs a scenario on the production base for at least 8 s, and returns the rows of its comparison.
+pub(crate) fn compare(name: &str, body: &str) -> Vec<Value> {
+    compare_file(&scenario(
         name,
         &format!("base = 'production'\ntime.safety = '8s'\n{body}"),
-    );
+    ))
+}
+
+pub(crate) fn compare_file(path: &str) -> Vec<Value> {
     let out = format!("{path}.out");
-    let (code, stdout, stderr) = simulator(&["run", &path, "--seeds", "0..3", "--out", &out]);
+    let (code, stdout, stderr) = simulator(&["run", path, "--seeds", "0..3", "--out", &out]);
     assert!(
         code == Some(0) && stdout.contains("Median outage"),
         "{stdout}{stderr}"
@@ -26,7 +29,7 @@ fn compare(name: &str, body: &str) -> Vec<Value> {
 }
 
 #[track_caller]
-fn assert_within(row: &Value, field: &str, range: Range<f64>) {
+pub(crate) fn assert_within(row: &Value, field: &str, range: Range<f64>) {
     assert!(
         range.contains(&row[field].as_f64().unwrap()),
         "{field}: {row:#}"
@@ -52,7 +55,8 @@ fn a_write_takes_its_round_trips_and_one_fsync() {
 
 #[test]
 fn the_outage_after_the_loss_of_a_region_follows_the_election_timeout() {
-    let fault = "fault = [{ do = 'power-loss', region = 'leader', from = '7900ms', for = '1h' }]";
+    let fault =
+        "fault = [{ do = 'power-loss', region = 'leader', from = '7900ms', for = 'forever' }]";
     let timeouts = "cluster.election-timeout = { compare = [500, 2000] }";
     let rows = compare("lost-region", &[REGIONS, PUTS, fault, timeouts].join("\n"));
     assert_within(&rows[0], "median_outage_seconds", 0.5..2.0);
@@ -85,37 +89,37 @@ fn requests_keep_arriving_during_an_outage() {
         fault = [{ do = 'pause', from = '2s', for = '4s' }]";
     assert_within(
         &compare("open-loop", body)[0],
-        "failed_requests",
-        0.47..0.53,
+        "failed_per_run",
+        370.0..410.0,
     );
 }
 
 #[test]
 fn the_end_of_the_workload_does_not_save_the_requests_in_flight() {
     let body = "traffic = [{ kind = 'get' }]
-        fault = [{ do = 'pause', node = ['m1', 'm2'], from = '6s', for = '1h' }]";
+        fault = [{ do = 'pause', node = ['m1', 'm2'], from = '6s', for = 'forever' }]";
     assert_within(
         &compare("late-loss", body)[0],
         "failed_requests",
-        0.23..0.28,
+        0.99..1.01,
     );
 }
 
 #[test]
 fn clients_leave_a_dead_process_but_not_a_machine_without_power() {
     let body = "traffic = [{ kind = 'get', deadline = '1s' }, { kind = 'keep-alive', leases = 9, ttl = '3s' }]
-        fault = [{ do = { compare = ['crash', 'power-loss'] }, node = 'follower', from = '4s', for = '1h' }]";
+        fault = [{ do = { compare = ['crash', 'power-loss'] }, node = 'follower', from = '4s', for = 'forever' }]";
     let rows = compare("failover", body);
     assert_within(&rows[0], "failed_requests", 0.0..1e-9);
-    assert_within(&rows[0], "lost_leases", 0.0..1e-9);
-    assert_within(&rows[1], "failed_requests", 0.14..0.22);
-    assert_within(&rows[1], "lost_leases", 0.3..0.4);
+    assert_within(&rows[1], "lost_leases", 0.0..1e-9);
+    assert_within(&rows[2], "failed_requests", 0.32..0.35);
+    assert_within(&rows[3], "lost_leases", 0.15..0.55);
 }
 
 #[test]
 fn a_lease_that_is_never_granted_is_lost() {
     let body = "traffic = [{ kind = 'keep-alive', ttl = '3s' }]\nlink = [{ rtt = '60ms' }]
-        fault = [{ do = 'pause', node = ['m1', 'm2', 'm3'], from = { when = 'leader.applied >= 4' }, for = '1h' }]";
+        fault = [{ do = 'pause', node = ['m1', 'm2', 'm3'], from = { when = 'leader.applied >= 4' }, for = 'forever' }]";
     let row = &compare("no-grant", body)[0];
     assert_eq!(row["lost_leases"], 1.0, "{row:#}");
     assert_eq!(row["leases"], 30, "{row:#}");
@@ -135,11 +139,11 @@ fn a_graceful_stop_fails_no_write_and_a_crash_does() {
 fn a_failing_variant_is_reproduced_by_its_number() {
     let body = "base = 'production'\ntime.safety = '2s'
         traffic = [{ kind = 'keep-alive', ttl = '90s' }]
-        fault = [{ do = 'power-loss', from = '1900ms', for = { compare = ['2s', '1h'] } }]\nexpect.max_lost_leases = 0";
+        fault = [{ do = 'power-loss', from = '1900ms', for = { compare = ['2s', 'forever'] } }]\nexpect.max_lost_leases = 0";
     let (path, out) = (scenario("leases", body), env!("CARGO_TARGET_TMPDIR"));
     let (code, text, _) = simulator(&["run", &path, "--seed", "0", "--out", out]);
     assert!(
-        code == Some(1) && text.contains(&format!("repro 0 {path}@2")),
+        code == Some(1) && text.contains(&format!("debug 0 {path}@2")),
         "{text}"
     );
     let repro = |suffix| simulator(&["repro", "0", &format!("{path}{suffix}"), "--quiet"]);
@@ -159,7 +163,10 @@ fn contradictions_are_named() {
         ),
         ("network.delay = '1ms'", "set `rtt` in a [[link]]"),
         ("cluster.election-timeout = 400", "must be 5 to 1000 times"),
-        ("cluster.election-timeout = '1s'", "milliseconds"),
+        (
+            "fault = [{ do = 'partition', from = '1s', link = ['east', 'west'], way = 'in' }]",
+            "remove `way`",
+        ),
         (
             "cluster = { election-timeout = 500, tick = '1s' }",
             "use either",
@@ -173,7 +180,7 @@ fn contradictions_are_named() {
             "fault = [{ do = 'crash', from = '1s', region = 'east' }]",
             "how long the members stay down",
         ),
-        ("time.safety = '1d'", "the limit is 200000"),
+        ("time.safety = '1d'", "the limit is 400000"),
         (
             "fault = [{ do = 'crash', from = '1s', region = 'apps' }]",
             "one of \"leader\"",

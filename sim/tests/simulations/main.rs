@@ -7,6 +7,7 @@ mod embedded;
 mod embedded_checks;
 mod histories;
 mod injected_bugs;
+mod real_clients;
 mod record;
 mod scenarios;
 mod seeds;

@@ -146,7 +146,7 @@ fn a_report_names_the_member_that_failed_requests_under_a_stable_leader() {
         &path,
         "--seed 0",
         1,
-        "Requests without a result went to m5 (",
+        "Requests without a result went to m5@b (",
     );
 }
 

@@ -1,20 +1,16 @@
-//! grpc-go's round-robin balancer. It keeps a connection to every endpoint and checks no health, so
-//! a member gets its share of the calls for as long as its connection stays open.
+//! Keeps a connection to every endpoint, and rotates over them as grpc-go's balancer does.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
 
 use bytes::Bytes;
 use h2::client::SendRequest;
-use quorate_net::rt::{JoinSet, dial};
+use quorate_net::rt::JoinSet;
+use quorate_sim::go_client::connection::{CONNECT_TIMEOUT, Rotation, reconnect_delay};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::retry::RECONNECT_DELAY;
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
-const RECONNECT_DELAY_MAX: Duration = Duration::from_secs(120);
+use super::socket::{Activity, DialOptions, Socket};
 
 #[derive(Debug)]
 pub(super) struct Balancer {
@@ -24,26 +20,38 @@ pub(super) struct Balancer {
 
 #[derive(Debug, Default)]
 struct Shared {
-    rotation: Mutex<Rotation>,
+    connections: Mutex<Connections>,
     on_ready: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Rotation {
-    /// The established connections, each with the index of its endpoint.
-    ready: Vec<(usize, SendRequest<Bytes>)>,
+struct Connections {
+    rotation: Rotation<Connection>,
     /// For each other endpoint, when its connection ended or its last failed attempt began.
     failed: BTreeMap<usize, Instant>,
-    picks: usize,
+}
+
+/// An established connection.
+#[derive(Clone, Debug)]
+pub(super) struct Connection {
+    /// The index of the endpoint.
+    pub(super) endpoint: usize,
+    pub(super) sender: SendRequest<Bytes>,
+    pub(super) activity: Arc<Activity>,
 }
 
 impl Balancer {
-    pub(super) fn new(urls: &[String], window_bytes: u32) -> Self {
+    pub(super) fn new(urls: &[String], window_bytes: u32, options: DialOptions) -> Self {
         let (shared, mut connectors) = (Arc::<Shared>::default(), JoinSet::new());
         for (endpoint, url) in urls.iter().enumerate() {
-            shared.rotation().failed.insert(endpoint, Instant::now());
+            shared.connections().failed.insert(endpoint, Instant::now());
             let address = url.trim_start_matches("http://").to_owned();
-            connectors.spawn(Arc::clone(&shared).stay_connected(endpoint, address, window_bytes));
+            connectors.spawn(Arc::clone(&shared).stay_connected(
+                endpoint,
+                address,
+                window_bytes,
+                options,
+            ));
         }
         Self {
             shared,
@@ -52,22 +60,18 @@ impl Balancer {
     }
 
     /// Returns the next connection in the rotation, and waits if there is none.
-    pub(super) async fn pick(&self) -> (usize, SendRequest<Bytes>) {
+    pub(super) async fn pick(&self) -> Connection {
         loop {
             let on_ready = self.shared.on_ready.notified();
-            {
-                let mut rotation = self.shared.rotation();
-                rotation.picks += 1;
-                if let Some(index) = rotation.picks.checked_rem(rotation.ready.len()) {
-                    return rotation.ready[index].clone();
-                }
+            if let Some(connection) = self.shared.connections().rotation.pick() {
+                return connection.clone();
             }
             on_ready.await;
         }
     }
 
     pub(super) fn skip(&self, picks: usize) {
-        self.shared.rotation().picks += picks;
+        self.shared.connections().rotation.skip(picks);
     }
 
     /// Takes a connection out of the rotation, because it accepts no new streams.
@@ -76,29 +80,36 @@ impl Balancer {
     }
 
     pub(super) fn connected(&self) -> Vec<usize> {
-        self.shared.rotation().ready.iter().map(|it| it.0).collect()
+        let ready = &self.shared.connections().rotation.ready;
+        ready.iter().map(|it| it.endpoint).collect()
     }
 
     pub(super) fn disconnected(&self) -> BTreeMap<usize, Instant> {
-        self.shared.rotation().failed.clone()
+        self.shared.connections().failed.clone()
     }
 }
 
 impl Shared {
-    async fn stay_connected(self: Arc<Self>, endpoint: usize, address: String, window_bytes: u32) {
-        let mut delay = RECONNECT_DELAY;
+    async fn stay_connected(
+        self: Arc<Self>,
+        endpoint: usize,
+        address: String,
+        window_bytes: u32,
+        options: DialOptions,
+    ) {
+        let mut failures = 0;
         loop {
             let began = Instant::now();
             if self
-                .run_connection(endpoint, &address, window_bytes)
+                .run_connection(endpoint, &address, window_bytes, options)
                 .await
                 .is_some()
             {
-                delay = RECONNECT_DELAY;
+                failures = 0;
             } else {
-                self.rotation().failed.insert(endpoint, began);
-                sleep(delay).await;
-                delay = (delay * 8 / 5).min(RECONNECT_DELAY_MAX);
+                self.connections().failed.insert(endpoint, began);
+                sleep(reconnect_delay(failures, 100)).await;
+                failures += 1;
             }
         }
     }
@@ -109,8 +120,13 @@ impl Shared {
         endpoint: usize,
         address: &str,
         window_bytes: u32,
+        options: DialOptions,
     ) -> Option<()> {
-        let socket = timeout(CONNECT_TIMEOUT, dial(address)).await.ok()?.ok()?;
+        let socket = timeout(CONNECT_TIMEOUT, Socket::connect(address, options))
+            .await
+            .ok()?
+            .ok()?;
+        let activity = Arc::clone(&socket.activity);
         // In grpc-go, an unread stream does not use up the connection's window.
         let handshake = h2::client::Builder::new()
             .initial_window_size(window_bytes)
@@ -124,22 +140,36 @@ impl Shared {
             _ = &mut connection => return None,
             pong = timeout(CONNECT_TIMEOUT, pings.ping(h2::Ping::opaque())) => pong.ok()?.ok()?,
         };
-        self.rotation().ready.push((endpoint, sender));
-        self.rotation().failed.remove(&endpoint);
+        self.connections().rotation.ready.push(Connection {
+            endpoint,
+            sender,
+            activity: Arc::clone(&activity),
+        });
+        self.connections().failed.remove(&endpoint);
         self.on_ready.notify_waiters();
         // Each open call reports the error.
-        let _ = connection.await;
+        tokio::select! {
+            biased;
+            _ = connection => {}
+            () = activity.ping_until_silent(pings) => {}
+        }
         self.retire(endpoint);
         Some(())
     }
 
     fn retire(&self, endpoint: usize) {
-        let mut rotation = self.rotation();
-        rotation.ready.retain(|it| it.0 != endpoint);
-        rotation.failed.entry(endpoint).or_insert_with(Instant::now);
+        let mut connections = self.connections();
+        connections
+            .rotation
+            .ready
+            .retain(|it| it.endpoint != endpoint);
+        connections
+            .failed
+            .entry(endpoint)
+            .or_insert_with(Instant::now);
     }
 
-    fn rotation(&self) -> MutexGuard<'_, Rotation> {
-        self.rotation.lock().expect("no task panics")
+    fn connections(&self) -> MutexGuard<'_, Connections> {
+        self.connections.lock().expect("no task panics")
     }
 }

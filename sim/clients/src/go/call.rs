@@ -9,7 +9,11 @@ use h2::{Reason, RecvStream, SendStream};
 use prost::Message;
 use quorate_net::grpc::messages::FRAME_HEADER_BYTES;
 use quorate_proto::read::{Fields, decode};
+use quorate_sim::go_client::retry::Failure;
 use tonic::Status;
+
+use super::balancer::Connection;
+use super::socket::OpenCall;
 
 /// An open call. Dropping it cancels the call.
 #[derive(Debug)]
@@ -19,16 +23,22 @@ pub struct Call {
     head: ResponseFuture,
     body: Option<RecvStream>,
     received: BytesMut,
+    _open: OpenCall,
 }
 
 impl Call {
-    pub(super) fn new(endpoint: usize, head: ResponseFuture, requests: SendStream<Bytes>) -> Self {
+    pub(super) fn new(
+        connection: &Connection,
+        head: ResponseFuture,
+        requests: SendStream<Bytes>,
+    ) -> Self {
         Self {
-            endpoint,
+            endpoint: connection.endpoint,
             requests,
             head,
             body: None,
             received: BytesMut::new(),
+            _open: connection.activity.open_call(),
         }
     }
 
@@ -69,6 +79,14 @@ impl Call {
             let _ = body.flow_control().release_capacity(data.len());
             self.received.extend_from_slice(&data);
         }
+    }
+}
+
+/// Returns `status` in the form that the client's retry rules take.
+pub fn failure(status: &Status) -> Failure<'_> {
+    Failure {
+        code: status.code() as u8,
+        message: status.message(),
     }
 }
 

@@ -5,24 +5,21 @@ use std::time::Duration;
 
 use quorate_net::client::ClientError;
 use quorate_proto::{errors, etcdserverpb as pb};
+use quorate_sim::go_client::lease::{EXPIRY_INTERVAL, LeaseTimer, SEND_INTERVAL};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Status;
 
-use super::{Client, Context, retry};
+use super::{Client, Context, failure};
 
 /// The path of the `LeaseKeepAlive` RPC.
 pub const KEEP_ALIVE_PATH: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
-/// A due renewal is sent, and a failed keep-alive stream is reopened, at this interval.
-const KEEP_ALIVE_TICK: Duration = Duration::from_millis(500);
-const FIRST_RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
-const EXPIRY_TICK: Duration = Duration::from_secs(1);
-
 #[derive(Debug)]
 pub(super) struct Lease {
     id: i64,
-    due: Instant,
+    added: Instant,
+    timer: LeaseTimer,
     ttls: UnboundedSender<Duration>,
 }
 
@@ -39,7 +36,7 @@ impl Client {
                 match renew().await {
                     // The client retries only the errors that it does not know as etcd's.
                     Err(status)
-                        if retry::reopens_stream(&status)
+                        if failure(&status).reopens_stream()
                             && !status.message().starts_with(errors::PREFIX) => {}
                     result => return result.map(|it| it.ttl),
                 }
@@ -50,18 +47,23 @@ impl Client {
 
     /// Renews a lease until it is gone, or until no renewal has succeeded for a whole TTL.
     pub async fn keep_alive(&self, id: i64, mut on_renewal: impl FnMut()) {
-        let ((ttls, mut renewals), due) = (unbounded_channel(), Instant::now());
-        self.add_lease(Lease { id, due, ttls });
-        let (mut expiry, mut tick) = (due + FIRST_RENEWAL_TIMEOUT, due);
-        while Instant::now() <= expiry {
+        let ((ttls, mut renewals), added) = (unbounded_channel(), Instant::now());
+        let (mut timer, mut tick) = (LeaseTimer::new(Duration::ZERO), added);
+        self.add_lease(Lease {
+            id,
+            added,
+            timer,
+            ttls,
+        });
+        while !timer.has_expired(added.elapsed()) {
             tokio::select! {
                     biased;
                     ttl = renewals.recv() => {
                         let Some(ttl) = ttl.filter(|it| !it.is_zero()) else { return };
-                        expiry = Instant::now() + ttl;
+                        timer.on_renewed(added.elapsed(), ttl);
                         on_renewal();
                     }
-                    () = sleep_until(tick) => tick += EXPIRY_TICK,
+                    () = sleep_until(tick) => tick += EXPIRY_INTERVAL,
             }
         }
     }
@@ -73,7 +75,7 @@ impl Client {
             background.tasks.spawn(async move {
                 let mut leases = Vec::new();
                 while client.renew_all(&mut leases, &mut added).await.is_err() {
-                    sleep(KEEP_ALIVE_TICK).await;
+                    sleep(SEND_INTERVAL).await;
                 }
             });
             sender
@@ -101,14 +103,14 @@ impl Client {
                     let pb::LeaseKeepAliveResponse { id, ttl, .. } = response?;
                     let ttl = Duration::from_secs(ttl.max(0) as u64);
                     for lease in leases.iter_mut().filter(|it| it.id == id) {
-                        lease.due = Instant::now() + ttl / 3;
+                        lease.timer.on_renewed(lease.added.elapsed(), ttl);
                         let _ = lease.ttls.send(ttl);
                     }
                 }
                 () = sleep_until(tick) => {
-                    tick += KEEP_ALIVE_TICK;
+                    tick += SEND_INTERVAL;
                     leases.retain(|it| !it.ttls.is_closed());
-                    for lease in leases.iter().filter(|it| it.due <= Instant::now()) {
+                    for lease in leases.iter().filter(|it| it.timer.is_due(it.added.elapsed())) {
                         stream.send(&pb::LeaseKeepAliveRequest { id: lease.id }, false);
                     }
                 }

@@ -1,13 +1,13 @@
 //! A model of etcd's Go client 3.7 on grpc-go, which Kubernetes and most other programs use.
 //!
-//! The model keeps that client's weaknesses, because a server must work with them. It leaves out
-//! TLS, jitter and the growth of flow-control windows.
+//! The decisions come from [`quorate_sim::go_client`], and this module executes them on sockets. It
+//! leaves out TLS, jitter and the growth of flow-control windows.
 
 mod balancer;
 mod call;
 mod lease;
 mod mutex;
-pub mod retry;
+mod socket;
 mod watch;
 
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -18,13 +18,15 @@ use quorate_core::primitives::error::RequestError;
 use quorate_net::client::{ClientError, User};
 use quorate_net::rt::JoinSet;
 use quorate_proto::{errors, etcdserverpb as pb};
+use quorate_sim::go_client::retry;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
 use self::balancer::Balancer;
-pub use self::call::{Call, is_disconnect};
+pub use self::call::{Call, failure, is_disconnect};
 pub use self::lease::KEEP_ALIVE_PATH;
+pub use self::socket::DialOptions;
 pub use self::watch::{WATCH_PATH, Watch, WatchEvent};
 
 /// grpc-go's initial flow-control window for a stream.
@@ -82,10 +84,16 @@ impl Context {
 }
 
 impl Client {
-    pub(crate) fn new(urls: &[String], user: Option<User>, window_bytes: u32) -> Self {
+    /// Starts to connect to `urls`. A `user` logs in before every new stream.
+    pub fn new(
+        urls: &[String],
+        user: Option<User>,
+        window_bytes: u32,
+        options: DialOptions,
+    ) -> Self {
         Self {
             urls: urls.to_vec(),
-            balancer: Arc::new(Balancer::new(urls, window_bytes)),
+            balancer: Arc::new(Balancer::new(urls, window_bytes, options)),
             user,
             user_agent: "grpc-go/1.83.2",
             token: Arc::default(),
@@ -119,6 +127,11 @@ impl Client {
     /// Advances the rotation by `count` calls.
     pub fn skip_endpoints(&self, count: usize) {
         self.balancer.skip(count);
+    }
+
+    /// Returns the URLs of all endpoints.
+    pub fn urls(&self) -> &[String] {
+        &self.urls
     }
 
     /// Returns the URLs that calls currently rotate over.
@@ -164,9 +177,9 @@ impl Client {
                 result = self.attempt(context, request).await;
             }
             let Err(status) = &result else { return result };
-            if self.user.is_some() && retry::needs_login(status) {
+            if self.user.is_some() && failure(status).needs_login() {
                 Box::pin(self.log_in(context)).await?;
-            } else if !retry::is_retried(status, retry::is_repeatable(R::PATH), endpoints) {
+            } else if !failure(status).is_retried(retry::is_repeatable(R::PATH), endpoints) {
                 return result;
             }
             attempts += 1;
@@ -196,7 +209,7 @@ impl Client {
         };
         let request = pb::AuthenticateRequest { name, password };
         let token = match self.call_with_retries(context, &request).await {
-            Err(status) if retry::is(&status, &RequestError::AuthNotEnabled) => None,
+            Err(status) if failure(&status).is(&RequestError::AuthNotEnabled) => None,
             // The client converts etcd's errors to a type that has no gRPC status, so that no
             // stream is retried after them.
             Err(status) if status.message().starts_with(errors::PREFIX) => {
@@ -210,9 +223,13 @@ impl Client {
 
     async fn open(&self, context: Context, path: &str) -> Call {
         loop {
-            let (endpoint, mut sender) = self.balancer.pick().await;
-            match sender.send_request(self.head(context, endpoint, path), false) {
-                Ok((head, requests)) => return Call::new(endpoint, head, requests),
+            let mut connection = self.balancer.pick().await;
+            let endpoint = connection.endpoint;
+            match connection
+                .sender
+                .send_request(self.head(context, endpoint, path), false)
+            {
+                Ok((head, requests)) => return Call::new(&connection, head, requests),
                 Err(_) => self.balancer.retire(endpoint),
             }
         }

@@ -10,7 +10,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-use super::{Call, Client, Context, retry};
+use super::{Call, Client, Context, failure};
 
 /// The path of the `Watch` RPC.
 pub const WATCH_PATH: &str = "/etcdserverpb.Watch/Watch";
@@ -130,7 +130,7 @@ async fn run(client: Client, context: Context, mut commands: UnboundedReceiver<C
             };
             let Err(status) = result else { break };
             let resumes =
-                retry::reopens_stream(&status) && !retry::is(&status, &RequestError::NoLeader);
+                failure(&status).reopens_stream() && !failure(&status).is(&RequestError::NoLeader);
             watches.retain_mut(|watch| {
                 watch.id = None;
                 let event = match resumes {

@@ -1,6 +1,7 @@
 //! Injects and undoes a [`Fault`].
 
 use std::process::Command;
+use std::time::Duration;
 
 use quorate_testkit::{Process, retry};
 
@@ -19,6 +20,11 @@ impl Cluster {
                     self.host(from)?;
                 }
                 self.link_faults.push((links.clone(), *fault));
+                self.update_links();
+                Ok(())
+            }
+            Fault::ClientLinks(links, fault) => {
+                self.client_link_faults.push((links.clone(), *fault));
                 self.update_links();
                 Ok(())
             }
@@ -42,10 +48,12 @@ impl Cluster {
         match fault {
             Fault::Member(index, fault) => self.undo_on_member(*index, *fault),
             Fault::Links(links, fault) => {
-                let mut active = self.link_faults.iter();
-                let position = active.position(|it| (&it.0, &it.1) == (links, fault));
-                self.link_faults
-                    .remove(position.expect("the fault is active"));
+                remove_first(&mut self.link_faults, &(links.clone(), *fault));
+                self.update_links();
+                Ok(())
+            }
+            Fault::ClientLinks(links, fault) => {
+                remove_first(&mut self.client_link_faults, &(links.clone(), *fault));
                 self.update_links();
                 Ok(())
             }
@@ -67,6 +75,10 @@ impl Cluster {
                 self.power_off(index);
             }
             MemberFault::Pause => self.members[index].pause(true),
+            MemberFault::SlowFsync(delay) if self.traced_fsync.is_some() => {
+                self.machines[index].slow_fsync = Some(delay);
+                self.trace_fsync(index)?;
+            }
             MemberFault::SlowFsync(delay) => {
                 self.attach_tracer(index, &format!("delay_enter={}ms", delay.as_millis()))?
             }
@@ -88,6 +100,10 @@ impl Cluster {
                 self.restart(index)?;
             }
             MemberFault::Pause => self.members[index].pause(false),
+            MemberFault::SlowFsync(_) if self.traced_fsync.is_some() => {
+                self.machines[index].slow_fsync = None;
+                self.trace_fsync(index)?;
+            }
             MemberFault::SlowFsync(_) => self.detach_tracer(index)?,
             MemberFault::FailedFsync => {
                 let detached = self.detach_tracer(index);
@@ -102,6 +118,20 @@ impl Cluster {
             MemberFault::SlowClientLink(_) => self.machines[index].client_link = None,
         }
         Ok(())
+    }
+
+    /// Gives a member's current process its fsync latency, if an attached `strace` provides that.
+    pub(super) fn trace_fsync(&mut self, index: usize) -> Result<(), String> {
+        let Some(normal) = self.traced_fsync else {
+            return Ok(());
+        };
+        if self.members[index].process_id().is_none() {
+            return Ok(());
+        }
+        // An fsync that the previous tracer delays completes now.
+        self.machines[index].tracer = None;
+        let delay = self.machines[index].slow_fsync.unwrap_or(normal);
+        self.attach_tracer(index, &format!("delay_enter={}us", delay.as_micros()))
     }
 
     /// Applies `action` to every fsync. Uses `strace`, because it works for any server binary.
@@ -140,6 +170,9 @@ impl Cluster {
         let hosts = machines.filter_map(|(index, it)| Some((index, it.host.as_ref()?)));
         for (from, host) in hosts.clone() {
             host.block_clients(self.machines[from].is_powered_off);
+            for traffic in &self.deployment.traffic {
+                host.set_client_link(traffic.region, self.client_link(traffic.region, from));
+            }
             for (to, peer) in hosts.clone().filter(|(to, _)| *to != from) {
                 host.set_link_to(peer, self.link(from, to));
             }
@@ -152,13 +185,38 @@ impl Cluster {
             quality: self.base_quality,
             filter: None,
         };
+        let latency = self.latency(self.deployment.region_of(from as u64 + 1), to);
+        let latency = self.deployment.topology.as_ref().map(|_| latency);
         for (links, fault) in &self.link_faults {
             if links.0.contains(&(from, to)) {
-                fault.apply(&mut link);
+                fault.apply(&mut link, latency);
             }
         }
         link
     }
+
+    fn client_link(&self, region: usize, member: usize) -> Link {
+        let mut link = Link {
+            is_blocked: self.machines[member].is_powered_off,
+            ..Link::default()
+        };
+        for (links, fault) in &self.client_link_faults {
+            if links.contains(&(region, member)) {
+                fault.apply(&mut link, Some(self.latency(region, member)));
+            }
+        }
+        link
+    }
+
+    /// Returns the mean one-way latency between a region and a member.
+    fn latency(&self, region: usize, member: usize) -> Duration {
+        Duration::from_nanos(self.deployment.latency(region, member as u64 + 1).rtt_ns / 2)
+    }
+}
+
+fn remove_first<T: PartialEq>(active: &mut Vec<T>, fault: &T) {
+    let position = active.iter().position(|it| it == fault);
+    active.remove(position.expect("the fault is active"));
 }
 
 #[cfg(test)]

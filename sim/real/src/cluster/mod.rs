@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
-use quorate_sim::case::deployment::{Deployment, Latency};
+use quorate_sim::case::deployment::Deployment;
 use quorate_testkit::{Member, Process, Signal};
 
 use crate::fault::{LinkFault, Links};
-use crate::network::{ClientLink, Host, LinkQuality};
+use crate::network::{ClientLink, Host, LinkQuality, Remote};
 use crate::server::Server;
 use crate::volume;
 
@@ -43,6 +43,11 @@ pub struct Cluster {
     base_quality: Option<LinkQuality>,
     /// The active link faults, oldest first.
     link_faults: Vec<(Links, LinkFault)>,
+    client_link_faults: Vec<(Vec<(usize, usize)>, LinkFault)>,
+    /// The regions of the members and of the open-loop clients.
+    deployment: Deployment,
+    /// The latency of an fsync that no fault affects, if an attached `strace` provides it.
+    traced_fsync: Option<Duration>,
 }
 
 #[derive(Default)]
@@ -56,8 +61,10 @@ struct Machine {
     is_stopping: bool,
     /// Whether the machine is disconnected from all peers and clients, to simulate power loss.
     is_powered_off: bool,
-    /// The `strace` process of an active fsync fault.
+    /// The `strace` process of an active fsync fault, or of `Cluster::traced_fsync`.
     tracer: Option<Process>,
+    /// The delay of an active fsync fault, which replaces `Cluster::traced_fsync`.
+    slow_fsync: Option<Duration>,
     client_link: Option<ClientLink>,
 }
 
@@ -99,6 +106,9 @@ impl Cluster {
             volumes: None,
             base_quality: None,
             link_faults: Vec::new(),
+            client_link_faults: Vec::new(),
+            deployment: Deployment::default(),
+            traced_fsync: None,
         }
     }
 
@@ -128,33 +138,45 @@ impl Cluster {
     }
 
     /// Makes every fsync take `latency`. The data goes to a tmpfs, which adds none of its own.
-    pub(crate) fn set_fsync_latency(&mut self, latency: Duration) -> Result<(), String> {
+    ///
+    /// A process can have only one tracer. If a fault `will_change` the latency, the tracer is
+    /// therefore attached, and not a wrapper. That slows down all system calls a little.
+    pub(crate) fn set_fsync_latency(
+        &mut self,
+        latency: Duration,
+        will_change: bool,
+    ) -> Result<(), String> {
         let found = Command::new("strace").arg("-V").output();
         found
             .map_err(|error| format!("the production base needs strace to delay fsync: {error}"))?;
-        for member in self.members.iter_mut() {
-            member.wrapper.extend(volume::fsync_delay_wrapper(latency));
+        if will_change {
+            self.traced_fsync = Some(latency);
+        } else {
+            for member in self.members.iter_mut() {
+                member.wrapper.extend(volume::fsync_delay_wrapper(latency));
+            }
         }
         self.use_volumes(&self.directory.clone())
     }
 
-    /// Gives all links the latencies of `deployment`, with the clients in `client_region`.
-    pub(crate) fn place(&self, deployment: &Deployment, client_region: usize) {
+    /// Gives all links the latencies of `deployment`.
+    pub(crate) fn place(&mut self, deployment: &Deployment) {
+        self.deployment = deployment.clone();
         let hosts = self.machines.iter().filter_map(|it| it.host.as_ref());
         for (number, host) in (1..).zip(hosts.clone()) {
-            let set = |other: Option<&Host>, latency: Latency| {
+            let set = |other: Remote<'_>, region: usize| {
+                let latency = deployment.latency(region, number);
                 let (min_ns, max_ns) = latency.one_way_ns();
                 let range = (Duration::from_nanos(min_ns), Duration::from_nanos(max_ns));
                 if latency.rtt_ns > SWITCH_RTT_NS {
                     host.set_delay_range(other, range);
                 }
             };
-            set(None, deployment.latency(client_region, number));
+            for traffic in &deployment.traffic {
+                set(Remote::Clients(traffic.region), traffic.region);
+            }
             for (peer, other) in (1..number).zip(hosts.clone()) {
-                set(
-                    Some(other),
-                    deployment.latency(deployment.region_of(peer), number),
-                );
+                set(Remote::Host(other), deployment.region_of(peer));
             }
         }
     }
@@ -182,6 +204,7 @@ impl Cluster {
     /// Starts all initial members as a new cluster, and waits until they serve linearizable reads.
     pub async fn bootstrap(&mut self) -> Result<(), String> {
         self.members.try_launch()?;
+        (0..self.len()).try_for_each(|index| self.trace_fsync(index))?;
         self.members.wait_until_serving().await
     }
 
@@ -205,7 +228,8 @@ impl Cluster {
         let member = &mut self.members[index];
         member.initial_cluster = Some(initial_cluster);
         member.initial_cluster_state = "existing";
-        member.try_launch()
+        member.try_launch()?;
+        self.trace_fsync(index)
     }
 
     /// Kills a member, deletes its data and discards its machine. Later members' indexes change.
@@ -292,6 +316,7 @@ impl Cluster {
         }
         if self.state(index) == State::Down {
             self.members[index].try_launch()?;
+            self.trace_fsync(index)?;
         }
         Ok(())
     }
@@ -354,6 +379,7 @@ impl Drop for Cluster {
         self.members.kill();
         // The next cluster may use the same hosts, even if this one failed during a fault.
         self.link_faults.clear();
+        self.client_link_faults.clear();
         self.update_links();
         // A mount would prevent the deletion of the directory. Volumes elsewhere keep their data.
         let volumes = self.machines.iter().filter_map(|it| it.volume.as_ref());

@@ -15,6 +15,7 @@ mod switch;
 mod tap;
 
 use std::cell::Cell;
+use std::net::IpAddr;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::Arc;
@@ -34,6 +35,8 @@ const IN_NAMESPACES_VAR: &str = "IN_OWN_NAMESPACES";
 /// The last octet of this process's IP address on the virtual network. The workload clients run in
 /// this process.
 const CLIENT_HOST: u8 = 254;
+/// This process has a further address for the open-loop clients of each region, from this one up.
+const FIRST_REGION_HOST: u8 = 200;
 /// The route between hosts. It fixes the congestion control, which a namespace otherwise inherits
 /// from the machine, and which decides when TCP retransmits after a fault.
 const ROUTE: &str = "10.77.0.0/24 congctl cubic";
@@ -58,6 +61,23 @@ pub struct Host {
     /// The host's IPv4 address.
     pub address: String,
     switch: Arc<Switch>,
+}
+
+/// The other end of a host's link.
+#[derive(Clone, Copy)]
+pub(crate) enum Remote<'a> {
+    Host(&'a Host),
+    /// The open-loop clients in the region with this index.
+    Clients(usize),
+}
+
+impl Remote<'_> {
+    fn number(self) -> u8 {
+        match self {
+            Self::Host(host) => host.number,
+            Self::Clients(region) => FIRST_REGION_HOST + region as u8,
+        }
+    }
 }
 
 /// Re-executes this process in private network and mount namespaces. When the re-executed process
@@ -163,6 +183,13 @@ impl Network {
         self.switch.set_seed(seed);
     }
 
+    /// Gives this process an address for the clients in `region`, which has links of its own.
+    pub(crate) fn add_client_address(&self, region: usize) -> Result<IpAddr, String> {
+        let address = IpAddr::from([10, 77, 0, Remote::Clients(region).number()]);
+        run(&format!("ip address replace {address}/24 dev clients"))?;
+        Ok(address)
+    }
+
     /// Creates `count` hosts.
     pub fn add_hosts(&self, count: usize) -> Result<Vec<Host>, String> {
         (0..count).map(|_| self.add_host()).collect()
@@ -172,7 +199,7 @@ impl Network {
     pub fn add_host(&self) -> Result<Host, String> {
         let number = self.host_count.get() + 1;
         assert!(
-            number < CLIENT_HOST,
+            number < FIRST_REGION_HOST,
             "too many members for one test network"
         );
         self.host_count.set(number);
@@ -219,6 +246,13 @@ impl Host {
         self.switch.set_link(self.number, other.number, link);
     }
 
+    /// Configures both directions between this host and the clients in `region`.
+    pub(crate) fn set_client_link(&self, region: usize, link: Link) {
+        let clients = Remote::Clients(region).number();
+        self.switch.set_link(clients, self.number, link);
+        self.switch.set_link(self.number, clients, link);
+    }
+
     /// Blocks or restores traffic in both directions between this host and the test process, in
     /// which the workload clients run.
     pub(crate) fn block_clients(&self, is_blocked: bool) {
@@ -230,10 +264,9 @@ impl Host {
         self.switch.set_link(self.number, CLIENT_HOST, link);
     }
 
-    /// Sets the shortest and the longest one-way latency between this host and `other`, or the
-    /// clients if that is `None`.
-    pub(crate) fn set_delay_range(&self, other: Option<&Self>, range: (Duration, Duration)) {
-        let other = other.map_or(CLIENT_HOST, |it| it.number);
+    /// Sets the shortest and the longest one-way latency between this host and `other`.
+    pub(crate) fn set_delay_range(&self, other: Remote<'_>, range: (Duration, Duration)) {
+        let other = other.number();
         self.switch.set_delay_range(self.number, other, range);
         self.switch.set_delay_range(other, self.number, range);
     }

@@ -20,12 +20,16 @@ use tokio::time::Instant;
 
 use super::filter::{ActiveFilter, Filter, Verdict};
 use super::tap::Tap;
+use super::{CLIENT_HOST, FIRST_REGION_HOST};
 
 /// The receive buffer size, which fits one Ethernet frame including its header.
 const FRAME_BYTES_MAX: usize = 1600;
 /// The EtherType of ARP frames.
 const ARP: [u8; 2] = [0x08, 0x06];
 const IPV4: [u8; 2] = [0x08, 0x00];
+/// The offsets of the last octets of the IPv4 addresses in a frame.
+const SOURCE_OCTET: usize = 29;
+const DESTINATION_OCTET: usize = 33;
 
 /// The configuration of one directed link.
 #[derive(Clone, Copy, Debug, Default)]
@@ -253,8 +257,13 @@ impl Links {
             false => Vec::new(),
         };
         for host in hosts {
-            let link = (from, host);
             let is_arp = ether_type == ARP;
+            // All clients share one device, so only the IP address tells their regions apart.
+            let end = |host: u8, offset: usize| match frame.get(offset) {
+                Some(octet) if host == CLIENT_HOST && !is_arp => *octet,
+                _ => host,
+            };
+            let link = (end(from, SOURCE_OCTET), end(host, DESTINATION_OCTET));
             if !is_arp && self.blocked.contains(&link) {
                 continue;
             }
@@ -342,9 +351,13 @@ impl Links {
                 queue.in_flight -= 1;
             }
             // Blocking a link also drops the frames that are in flight on it.
+            let host = match link.1 {
+                FIRST_REGION_HOST.. => CLIENT_HOST,
+                host => host,
+            };
             if let Some(tap) = self
                 .taps
-                .get(&link.1)
+                .get(&host)
                 .filter(|_| !self.blocked.contains(&link))
             {
                 due.frames.push((Arc::clone(tap), frame));

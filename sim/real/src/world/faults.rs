@@ -6,26 +6,30 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorate_sim::case::plan::{Action, Direction, Extent, Shape, engine_only};
+use quorate_sim::case::plan::{Action, engine_only};
 use quorate_sim::engine::check::Violation;
 use quorate_sim::runtime::random::{Purpose, Stream};
 use quorate_sim::runtime::record::notes::Note;
-use quorate_sim_clients::partition::blocked_links;
 use quorate_sim_clients::plan::{ClusterView, FaultSchedule};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::journal::{Journal, JournalEvent};
+use super::links::Aim;
 use super::replacement::replace_member;
+use super::run::RunConfig;
 use super::status_poller::{PolledView, StatusPoller};
 use super::supported::{SupportedScenario, check_fault};
 use crate::cluster::{Cluster, State};
-use crate::fault::{Fault, LinkFault, Links, MemberFault};
+use crate::fault::{Fault, MemberFault};
 use crate::network::{Host, LinkQuality};
 use crate::operator::move_leader;
 
 /// The timeout for a leadership transfer request.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The delay of an fsync on a stalled disk. It completes when the fault ends.
+const STALL: Duration = Duration::from_secs(24 * 3600);
 
 /// The interval between checks for exited processes, and for faults that should start or end.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -38,6 +42,8 @@ pub(super) struct FaultInjector {
     scenario: SupportedScenario,
     /// How long one round of the plan lasts.
     duration: Duration,
+    /// The limit on `duration`, which grows in a measured run when a fault starts late.
+    duration_max: Duration,
     /// The start of the current round. `None` before the first round and after the faults heal.
     round_start: Option<Instant>,
     plan: FaultSchedule,
@@ -45,11 +51,13 @@ pub(super) struct FaultInjector {
     scheduled: Vec<(Duration, ScheduledAction)>,
     /// The faults that the cluster must undo, by plan index. Stopped members are not listed,
     /// because [`Self::start`] restarts them.
-    active: BTreeMap<usize, Fault>,
+    active: BTreeMap<usize, Vec<Fault>>,
     flaps: Vec<Flap>,
     /// The members that have received SIGTERM, and have not been restarted.
     stopping: BTreeSet<usize>,
     replacement: Option<Replacement>,
+    /// The transfers in progress, by plan index. Each yields whether the leadership has moved.
+    transfers: BTreeMap<usize, JoinHandle<bool>>,
     /// The number of member replacements started so far.
     replacements: usize,
     /// The indexes of the machines that have had a full-disk fault. The servers on these machines
@@ -71,7 +79,7 @@ enum ScheduledAction {
 #[derive(Clone)]
 struct Flap {
     number: usize,
-    cut: Fault,
+    cut: Vec<Fault>,
     period: Duration,
     started_at: Duration,
 }
@@ -84,27 +92,28 @@ struct Replacement {
 
 impl FaultInjector {
     pub(super) fn new(
-        seed: u64,
-        scenario: SupportedScenario,
-        duration: Duration,
+        config: &RunConfig,
         cluster: Rc<RefCell<Cluster>>,
         journal: Rc<Journal>,
         poller: Rc<StatusPoller>,
     ) -> Self {
+        let duration_max = config.safety_max.unwrap_or(Duration::MAX);
         Self {
             cluster,
             journal,
             poller,
-            scenario,
-            duration,
+            scenario: config.scenario.clone(),
+            duration: Duration::from_nanos(config.scenario.options.safety_ns).min(duration_max),
+            duration_max,
             round_start: None,
             plan: FaultSchedule::default(),
-            rng: Stream::new(seed, Purpose::Faults, 0),
+            rng: Stream::new(config.seed, Purpose::Faults, 0),
             scheduled: Vec::new(),
             active: BTreeMap::new(),
             flaps: Vec::new(),
             stopping: BTreeSet::new(),
             replacement: None,
+            transfers: BTreeMap::new(),
             replacements: 0,
             was_full: BTreeSet::new(),
             counts: BTreeMap::new(),
@@ -175,6 +184,7 @@ impl FaultInjector {
     async fn step(&mut self, now: Duration) -> Result<(), Violation> {
         self.check_processes(now)?;
         self.reap_replacement().await?;
+        self.reap_transfers().await;
         for action in self.take_due_actions(now) {
             match action {
                 ScheduledAction::Kill(index) => self.kill(index),
@@ -253,6 +263,21 @@ impl FaultInjector {
         }
     }
 
+    async fn reap_transfers(&mut self) {
+        let finished = self.transfers.extract_if(.., |_, task| task.is_finished());
+        for (number, task) in Vec::from_iter(finished) {
+            if task.await.is_ok_and(|has_moved| has_moved) {
+                self.count(number);
+            }
+        }
+    }
+
+    fn count(&mut self, number: usize) {
+        let kind = self.plan.planned(number).action.name();
+        *self.counts.entry(kind).or_default() += 1;
+        self.injected.push(number);
+    }
+
     fn record_event(&self, index: usize, note: Note) {
         let name = self.cluster.borrow()[index].name.clone();
         self.journal
@@ -298,22 +323,24 @@ impl FaultInjector {
         Ok(())
     }
 
-    /// Injects `fault` as the effect of the planned fault `number`, unless that is active already.
-    fn apply(&mut self, number: usize, fault: Fault) -> Result<(), Violation> {
+    /// Injects `faults` as the effect of the planned fault `number`, unless that is active already.
+    fn apply(&mut self, number: usize, faults: Vec<Fault>) -> Result<(), Violation> {
         if !self.active.contains_key(&number) {
-            let injected = self.cluster.borrow_mut().inject(&fault);
+            let injected = faults
+                .iter()
+                .try_for_each(|it| self.cluster.borrow_mut().inject(it));
             injected.map_err(|error| Violation::new("converge.live", error))?;
-            self.active.insert(number, fault);
+            self.active.insert(number, faults);
         }
         Ok(())
     }
 
     fn undo(&mut self, number: usize) -> Result<(), Violation> {
-        if let Some(fault) = self.active.remove(&number) {
-            let undone = self.cluster.borrow_mut().undo(&fault);
-            undone.map_err(|error| Violation::new("converge.live", error))?;
-        }
-        Ok(())
+        let faults = self.active.remove(&number).unwrap_or_default();
+        let undone = faults
+            .iter()
+            .try_for_each(|it| self.cluster.borrow_mut().undo(it));
+        undone.map_err(|error| Violation::new("converge.live", error))
     }
 
     fn begin(&mut self, number: usize, now: Duration) -> Result<(), Violation> {
@@ -323,16 +350,13 @@ impl FaultInjector {
         let target = self.plan.choose_target(number, size, leader, &mut self.rng);
         self.plan.begin(number, now, target);
         // An unsupported fault stays in the schedule, because other faults can refer to it.
-        if check_fault(&fault).is_err() {
+        if check_fault(&fault, &self.scenario.options).is_err() {
             return Ok(());
         }
         // Only a planned fault spreads to its group, and not the copies that this adds.
         if number < self.scenario.options.plan.len() {
-            for member in self
-                .group(number, target)
-                .into_iter()
-                .filter(|it| *it != target)
-            {
+            let group = self.aim(number, target).0.group();
+            for member in group.into_iter().filter(|it| *it != target) {
                 self.plan.add(fault.copy_for(member as u64 + 1));
             }
         }
@@ -345,16 +369,44 @@ impl FaultInjector {
         let name = self.cluster.borrow()[target].name.clone();
         self.journal
             .record(Some(&name), JournalEvent::FaultStarted(number, kind));
+        self.measure(number, target, now);
         if self.inject(number, &fault.action, target, now, duration)? {
-            *self.counts.entry(kind).or_default() += 1;
-            self.injected.push(number);
+            self.count(number);
         }
         Ok(())
     }
 
-    /// Injects one fault. Returns `false` if the fault was skipped. Only a member replacement can
-    /// be skipped, which happens if another replacement is in progress or too many members have
-    /// been replaced already.
+    /// Opens the window in which a measured run observes the fault `number`.
+    fn measure(&mut self, number: usize, target: usize, now: Duration) {
+        let (fault, options) = (self.plan.planned(number), &self.scenario.options);
+        if !options.is_measured() {
+            return;
+        }
+        self.journal.measure(|availability, now_ns| {
+            let label = fault.label(target as u64 + 1, &options.deployment);
+            availability.on_fault_start(now_ns, number, label);
+            if fault.action.is_momentary() {
+                availability.on_fault_end(now_ns, number);
+            }
+        });
+        let end = now + Duration::from_nanos(fault.observed_ns());
+        self.duration = self.duration.max(end).min(self.duration_max);
+    }
+
+    fn aim(&mut self, number: usize, target: usize) -> (Aim<'_>, &mut Stream) {
+        let aim = Aim {
+            fault: self.plan.planned(number),
+            deployment: &self.scenario.options.deployment,
+            size: self.cluster.borrow().len(),
+            target,
+            leader: self.poller.leader(),
+        };
+        (aim, &mut self.rng)
+    }
+
+    /// Injects one fault, and returns whether it has had an effect. A transfer has none yet. A
+    /// member replacement has none if another is in progress, or too many members have been
+    /// replaced already.
     fn inject(
         &mut self,
         number: usize,
@@ -364,8 +416,20 @@ impl FaultInjector {
         duration: Duration,
     ) -> Result<bool, Violation> {
         let size = self.cluster.borrow().len();
-        let on_target = |fault| Fault::Member(target, fault);
-        let on_links = |fault| Fault::Links(Links::around(target, size, Direction::Both), fault);
+        let on_target = |fault| vec![Fault::Member(target, fault)];
+        let (aim, rng) = self.aim(number, target);
+        if let Some(faults) = aim.link_faults(rng) {
+            match *kind {
+                Action::Flap(.., period_ns) => self.flaps.push(Flap {
+                    number,
+                    cut: faults,
+                    period: Duration::from_nanos(period_ns),
+                    started_at: now,
+                }),
+                _ => self.apply(number, faults)?,
+            }
+            return Ok(true);
+        }
         match kind {
             Action::Crash => self.kill(target),
             Action::Stop => {
@@ -388,30 +452,20 @@ impl FaultInjector {
                 self.apply(number, on_target(MemberFault::Pause))?;
                 self.record_event(target, Note::Paused);
             }
-            Action::Partition(shape, direction) => {
-                let cut = self.partition(number, (*shape, *direction), target);
-                self.apply(number, cut)?;
-            }
-            Action::Flap(shape, direction, period_ns) => {
-                let cut = self.partition(number, (*shape, *direction), target);
-                self.flaps.push(Flap {
-                    number,
-                    cut,
-                    period: Duration::from_nanos(*period_ns),
-                    started_at: now,
-                });
-            }
-            Action::SlowLinks(factor) => self.apply(number, on_links(LinkFault::Slow(*factor)))?,
-            Action::LossyLinks(ppm) => self.apply(number, on_links(LinkFault::Lossy(*ppm)))?,
-            Action::NarrowLinks(bytes) => {
-                self.apply(number, on_links(LinkFault::Narrow(*bytes)))?
-            }
             Action::Reset => {
                 let cluster = self.cluster.borrow();
                 let reset = cluster.host(target).and_then(Host::reset_connections);
                 reset.map_err(|error| Violation::new("converge.live", error))?;
             }
-            Action::Transfer => self.transfer(target),
+            Action::Transfer => {
+                self.transfer(number, target);
+                return Ok(false);
+            }
+            Action::SlowDisk(factor) => {
+                let delay = Duration::from_nanos(self.scenario.options.disk.sync_ns * factor);
+                self.apply(number, on_target(MemberFault::SlowFsync(delay)))?;
+            }
+            Action::StalledDisk => self.apply(number, on_target(MemberFault::SlowFsync(STALL)))?,
             Action::FullDisk(free_bytes) => {
                 self.was_full.insert(target);
                 self.apply(number, on_target(MemberFault::FullDisk(*free_bytes)))?;
@@ -434,9 +488,12 @@ impl FaultInjector {
                     task: tokio::task::spawn_local(task),
                 });
             }
+            Action::Partition(..)
+            | Action::Flap(..)
+            | Action::SlowLinks(_)
+            | Action::LossyLinks(_)
+            | Action::NarrowLinks(_) => unreachable!("{kind:?} is a link fault"),
             Action::Fuse(_)
-            | Action::SlowDisk(_)
-            | Action::StalledDisk
             | Action::FailedSync
             | Action::Rot(_)
             | Action::LostWrite
@@ -453,73 +510,60 @@ impl FaultInjector {
         Ok(true)
     }
 
-    /// Returns the indexes of the members that fault `number` hits if its target is `target`.
-    fn group(&self, number: usize, target: usize) -> Vec<usize> {
-        let members = Vec::from_iter(1..=self.cluster.borrow().len() as u64);
-        let (fault, deployment) = (self.plan.planned(number), &self.scenario.options.deployment);
-        let group = fault.group(target as u64 + 1, &members, deployment);
-        group.into_iter().map(|it| it as usize - 1).collect()
-    }
-
-    fn partition(
-        &mut self,
-        number: usize,
-        (shape, direction): (Shape, Direction),
-        target: usize,
-    ) -> Fault {
-        let size = self.cluster.borrow().len();
-        let mut links = blocked_links(shape, direction, target, size, &mut self.rng);
-        if self.plan.planned(number).extent != Extent::Target {
-            let group = self.group(number, target);
-            links.retain(|(from, to)| group.contains(from) != group.contains(to));
-        }
-        Fault::Links(Links(links), LinkFault::Cut)
-    }
-
-    /// Powers off all machines, and schedules each to restart after a random delay.
+    /// Powers off all machines, and schedules their restarts.
     fn power_off_all(&mut self, now: Duration) {
         let size = self.cluster.borrow().len();
         for index in 0..size {
             self.power_off(index);
-            let after = Duration::from_millis(self.rng.between(50, 1_000));
+            let options = &self.scenario.options;
+            let after = match options.deployment.is_production {
+                true => Duration::from_nanos(options.restart_ns),
+                false => Duration::from_millis(self.rng.between(50, 1_000)),
+            };
             self.scheduled
                 .push((now + after, ScheduledAction::Restart(index)));
         }
     }
 
-    /// Asks member `target` to transfer leadership to a random other member, without waiting for
-    /// the result.
-    fn transfer(&mut self, target: usize) {
-        let cluster = self.cluster.borrow();
-        let others: Vec<_> = (0..cluster.len())
-            .filter(|index| *index != target)
-            .collect();
-        if others.is_empty() {
-            return;
-        }
-        let successor = *self.rng.pick(&others);
-        let url = cluster[target].client_url.clone();
-        let Some(id) = self.poller.id(successor) else {
+    /// Starts to move the leadership away from `target` if that leads, and otherwise to it.
+    fn transfer(&mut self, number: usize, target: usize) {
+        let (aim, rng) = self.aim(number, target);
+        let (from, to) = match (aim.leader, aim.other_end(rng)) {
+            (Some(leader), Some(peer)) if leader == target => (leader, peer),
+            (Some(leader), Some(_)) => (leader, target),
+            _ => return,
+        };
+        let Some(id) = self.poller.id(to) else {
             return;
         };
-        // Ignore the result. The request is expected to fail if `target` is not the leader.
-        let request = async move { timeout(TRANSFER_TIMEOUT, move_leader(&[url], id)).await };
-        drop(tokio::task::spawn_local(request));
+        let urls = [self.cluster.borrow()[from].client_url.clone()];
+        let request = async move {
+            let result = timeout(TRANSFER_TIMEOUT, move_leader(&urls, id)).await;
+            matches!(result, Ok(Ok(())))
+        };
+        self.transfers
+            .insert(number, tokio::task::spawn_local(request));
     }
 
     fn end(&mut self, number: usize) -> Result<(), Violation> {
         let fault = self.plan.planned(number);
-        let (Some(target), Ok(())) = (self.plan.target_of(number), check_fault(fault)) else {
+        let is_supported = check_fault(fault, &self.scenario.options).is_ok();
+        let Some(target) = self.plan.target_of(number).filter(|_| is_supported) else {
             return Ok(());
         };
+        self.journal
+            .measure(|it, now_ns| it.on_fault_end(now_ns, number));
         match fault.action {
             Action::Crash | Action::Stop | Action::PowerLoss => self.start(target)?,
             Action::Pause
             | Action::Partition(..)
             | Action::Flap(..)
+            | Action::CutLink
             | Action::SlowLinks(_)
             | Action::LossyLinks(_)
             | Action::NarrowLinks(_)
+            | Action::SlowDisk(_)
+            | Action::StalledDisk
             | Action::FullDisk(_) => {
                 self.flaps.retain(|flap| flap.number != number);
                 self.undo(number)?;

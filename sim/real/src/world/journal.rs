@@ -1,17 +1,20 @@
-//! An event log for the HTML report: faults, process starts and exits, and changes in member
-//! status.
+//! What a run observes for its reports: faults, process starts and exits, changes in member status,
+//! and the availability that the open-loop clients see.
 
 use std::cell::RefCell;
 use std::sync::Arc;
 
+use quorate_sim::case::options::Options;
 use quorate_sim::runtime::record::Position;
 use quorate_sim::runtime::record::notes::Note;
+use quorate_sim::scenario::availability::Availability;
 use quorate_sim_clients::recorder::HistoryRecorder;
 
 /// The events of a run, in chronological order.
 pub(super) struct Journal {
     recorder: Arc<HistoryRecorder>,
     entries: RefCell<Vec<JournalEntry>>,
+    availability: RefCell<Availability>,
 }
 
 /// One timestamped event.
@@ -47,10 +50,11 @@ pub(super) struct MemberStatus {
 }
 
 impl Journal {
-    pub(super) fn new(recorder: Arc<HistoryRecorder>) -> Self {
+    pub(super) fn new(recorder: Arc<HistoryRecorder>, options: &Options) -> Self {
         Self {
             recorder,
             entries: RefCell::default(),
+            availability: RefCell::new(Availability::new(options)),
         }
     }
 
@@ -62,12 +66,13 @@ impl Journal {
         });
     }
 
-    /// Returns the current time, and the time at which the latest fault began.
-    pub(super) fn now_and_latest_fault_ns(&self) -> (u64, u64) {
-        let entries = self.entries.borrow();
-        let is_fault = |it: &&JournalEntry| matches!(it.event, JournalEvent::FaultStarted(..));
-        let fault_ns = entries.iter().rfind(is_fault).map_or(0, |it| it.at_ns);
-        (self.recorder.now_ns(), fault_ns)
+    pub(super) fn now_ns(&self) -> u64 {
+        self.recorder.now_ns()
+    }
+
+    /// Updates the availability of the run, given the current time.
+    pub(super) fn measure<T>(&self, update: impl FnOnce(&mut Availability, u64) -> T) -> T {
+        update(&mut self.availability.borrow_mut(), self.now_ns())
     }
 
     pub(super) fn take(&self) -> Vec<JournalEntry> {

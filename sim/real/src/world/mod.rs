@@ -7,6 +7,7 @@
 
 mod faults;
 mod journal;
+mod links;
 mod replacement;
 mod report;
 pub(crate) mod run;

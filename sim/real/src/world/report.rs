@@ -33,9 +33,10 @@ enum PendingKind {
 }
 
 impl RunResult {
-    /// Returns the violated property and its message, if the run failed.
+    /// Returns the violated property or the missed bound, if the run failed.
     pub fn failure(&self) -> Option<Failure> {
-        self.violation.clone().map(Failure::from)
+        let violation = self.violation.clone().map(Failure::from);
+        violation.or_else(|| self.missed_bound.clone())
     }
 
     /// Builds the event trace from which the HTML report is rendered.
@@ -45,6 +46,14 @@ impl RunResult {
         record.members = member_ids
             .iter()
             .map(|(name, id)| (*id, name.clone()))
+            .collect();
+        let region =
+            |(name, id): (&String, &MemberId)| Some((*id, self.regions.get(name)?.clone()));
+        record.regions = member_ids.iter().filter_map(region).collect();
+        record.timelines = self
+            .availability
+            .iter()
+            .flat_map(|it| it.timelines())
             .collect();
         let mut pending_events: Vec<_> = self
             .journal

@@ -11,11 +11,13 @@ use std::time::Duration;
 
 use quorate_core::primitives::types::MemberId;
 use quorate_core::store::lease;
+use quorate_sim::case::options::Options;
 use quorate_sim::case::plan::Action;
 use quorate_sim::engine::check::ledger::Committed;
 use quorate_sim::engine::check::{Checked, Facts, Violation};
+use quorate_sim::engine::run::Failure;
 use quorate_sim::oracle::history::{CheckStats, History, HistoryError};
-use quorate_sim::report::comparison::Figures;
+use quorate_sim::scenario::availability::Availability;
 use quorate_sim_clients::checker::{CheckCounts, LogChecker};
 use quorate_sim_clients::convergence::{self, ConvergenceTimeouts, MemberClient};
 use quorate_sim_clients::history::Outcome;
@@ -36,6 +38,7 @@ use super::upgrade::{Upgrade, UpgradeStats, check_upgrade};
 use crate::cluster::Cluster;
 use crate::logs;
 use crate::network::{LinkQuality, Network};
+use crate::operator::move_leader;
 use crate::server::Server;
 
 /// The timeout of one client request.
@@ -62,6 +65,8 @@ pub struct RunConfig {
     /// An optional limit on the duration of the phase in which clients send requests and faults are
     /// injected.
     pub safety_max: Option<Duration>,
+    /// A build of `e2e/bench/go-client` that sends the `[[traffic]]`, instead of the model.
+    pub go_client: Option<PathBuf>,
     /// An existing, empty directory for the members' data and log files.
     pub directory: PathBuf,
 }
@@ -89,10 +94,14 @@ pub struct RunResult {
     /// The plan indexes of the injected faults.
     pub injected: Vec<usize>,
     /// The availability that the clients of the scenario's `[[traffic]]` saw, if it has any.
-    pub figures: Option<Figures>,
+    pub availability: Option<Availability>,
+    /// The bound that the clients have missed. The caller sets it, because it has the scenario.
+    pub missed_bound: Option<Failure>,
     /// The work of the upgrade, or `None` if the run has only one version.
     pub upgrade: Option<UpgradeStats>,
     pub(super) journal: Vec<JournalEntry>,
+    /// The region of each member that has one, by the member's name.
+    pub(super) regions: BTreeMap<String, String>,
     pub(super) client_history: quorate_sim_clients::history::History,
     pub(super) checker: Option<LogChecker>,
 }
@@ -142,7 +151,9 @@ async fn start_cluster(
     cluster.set_base_quality(LinkQuality::default());
     let mut faults = options.plan.iter();
     if options.deployment.is_production {
-        cluster.set_fsync_latency(Duration::from_nanos(options.disk.sync_ns))?;
+        let will_change =
+            faults.any(|it| matches!(it.action, Action::SlowDisk(_) | Action::StalledDisk));
+        cluster.set_fsync_latency(Duration::from_nanos(options.disk.sync_ns), will_change)?;
     } else if faults.any(|it| matches!(it.action, Action::FullDisk(_))) {
         cluster.use_volumes(&config.directory)?;
     }
@@ -150,9 +161,33 @@ async fn start_cluster(
         cluster.install_old_binary(binary);
     }
     cluster.bootstrap().await?;
-    let client_region = options.deployment.traffic.first().map_or(0, |it| it.region);
-    cluster.place(&options.deployment, client_region);
+    cluster.place(&options.deployment);
     Ok(cluster)
+}
+
+/// Moves the leadership to where the scenario wants it, and returns the term that has then begun.
+async fn place_first_leader(
+    options: &Options,
+    urls: &[String],
+    poller: &StatusPoller,
+) -> Result<u64, String> {
+    let deployment = &options.deployment;
+    let wanted = deployment
+        .first_leader
+        .map(|it| deployment.members_at(it, options.members));
+    let is_placed = async || {
+        let leader = poller.leader().ok_or("no member leads")?;
+        let Some(wanted) = wanted
+            .as_ref()
+            .filter(|it| !it.contains(&(leader as u64 + 1)))
+        else {
+            return Ok(poller.term());
+        };
+        let successor = poller.id(wanted[0] as usize - 1).ok_or("no status")?;
+        move_leader(urls, successor).await?;
+        Err("the leadership is moving".to_owned())
+    };
+    until("waiting for the first leader", is_placed).await
 }
 
 /// Starts the workload. The returned clients must be awaited instead of aborted, so that their
@@ -210,7 +245,8 @@ async fn run_phases(config: &RunConfig, old_binary: Option<PathBuf>) -> Result<R
         CALL_TIMEOUT,
         |_| {},
     ));
-    let journal = Rc::new(Journal::new(Arc::clone(&recorder)));
+    let options = &config.scenario.options;
+    let journal = Rc::new(Journal::new(Arc::clone(&recorder), options));
     let cluster = Rc::new(RefCell::new(cluster));
     let poller = Rc::new(StatusPoller::new(members));
     let mut tasks = Tasks(Vec::new());
@@ -218,20 +254,11 @@ async fn run_phases(config: &RunConfig, old_binary: Option<PathBuf>) -> Result<R
         let (poller, journal) = (Rc::clone(&poller), Rc::clone(&journal));
         tasks.start(poller.poll(Rc::clone(&cluster), journal, index));
     }
-    let options = &config.scenario.options;
-    let has_term = async || {
-        Some(poller.term())
-            .filter(|it| *it > 0)
-            .ok_or("no status".to_owned())
-    };
-    let first_term = until("polling the first term", has_term).await?;
-    let mut traffic = OpenLoop::start(config.seed, options, &urls, &recorder).await?;
+    let first_term = place_first_leader(options, &urls, &poller).await?;
+    let mut traffic = OpenLoop::start(config, &network, &urls, &recorder, &journal).await?;
     let clients = start_clients(&config.scenario.crowd, &recorder, &mut tasks);
-    let duration = Duration::from_nanos(options.safety_ns);
     let mut faults = FaultInjector::new(
-        config.seed,
-        config.scenario.clone(),
-        duration.min(config.safety_max.unwrap_or(duration)),
+        config,
         Rc::clone(&cluster),
         Rc::clone(&journal),
         Rc::clone(&poller),
@@ -242,9 +269,11 @@ async fn run_phases(config: &RunConfig, old_binary: Option<PathBuf>) -> Result<R
     });
     let injected = match &mut upgrade {
         Some(upgrade) => upgrade.roll(config.seed, &mut faults).await,
-        None => inject(&mut faults, &traffic, &journal).await,
+        None => inject(&mut faults, &journal).await,
     };
-    traffic.close(poller.term().saturating_sub(first_term));
+    let elections = poller.term().saturating_sub(first_term);
+    journal.measure(|it, now_ns| it.close(now_ns, elections));
+    traffic.stop_renewals();
     let mut outcome = match injected {
         Ok(()) => heal(config.seed, &mut faults, upgrade.as_mut()).await,
         error => error,
@@ -253,7 +282,8 @@ async fn run_phases(config: &RunConfig, old_binary: Option<PathBuf>) -> Result<R
     for client in clients {
         client.await.map_err(|error| error.to_string())?;
     }
-    let figures = Figures::of(&traffic.finish().await);
+    traffic.finish().await?;
+    let availability = journal.measure(|it, _| std::mem::take(it));
     let mut checker = None;
     if outcome.is_ok() {
         outcome = converge_and_check(config, &recorder, &cluster, &mut faults, &mut checker).await;
@@ -288,7 +318,9 @@ async fn run_phases(config: &RunConfig, old_binary: Option<PathBuf>) -> Result<R
             .map_or_else(CheckCounts::default, |checker| checker.own.clone()),
         faults: std::mem::take(&mut faults.counts),
         injected: std::mem::take(&mut faults.injected),
-        figures: (!options.deployment.traffic.is_empty()).then_some(figures),
+        availability: (!options.deployment.traffic.is_empty()).then_some(availability),
+        missed_bound: None,
+        regions: regions(&cluster.borrow(), options),
         upgrade: upgrade.map(|upgrade| upgrade.stats),
         journal: journal.take(),
         client_history,
@@ -297,16 +329,20 @@ async fn run_phases(config: &RunConfig, old_binary: Option<PathBuf>) -> Result<R
 }
 
 /// Injects the faults, and keeps them until the figures of the traffic are complete.
-async fn inject(
-    faults: &mut FaultInjector,
-    traffic: &OpenLoop,
-    journal: &Journal,
-) -> Result<(), Violation> {
+async fn inject(faults: &mut FaultInjector, journal: &Journal) -> Result<(), Violation> {
     faults.inject_once().await?;
-    let (end_ns, fault_ns) = journal.now_and_latest_fault_ns();
+    let end_ns = journal.now_ns();
     faults
-        .extend(|| traffic.needs_overtime(end_ns, fault_ns))
+        .extend(|| journal.measure(|it, _| it.needs_overtime(end_ns)))
         .await
+}
+
+fn regions(cluster: &Cluster, options: &Options) -> BTreeMap<String, String> {
+    let regions = (1..).map_while(|number| options.deployment.region_name(number));
+    let members = cluster.iter().zip(regions);
+    members
+        .map(|(it, region)| (it.name.clone(), region.to_owned()))
+        .collect()
 }
 
 /// Heals the faults, and finishes the upgrade if there is one.

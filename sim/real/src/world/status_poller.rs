@@ -77,6 +77,17 @@ impl StatusPoller {
         terms.max().unwrap_or(0)
     }
 
+    /// Returns the index of the member that leads in the highest term.
+    pub(super) fn leader(&self) -> Option<usize> {
+        let statuses = self.latest.borrow();
+        let leads = |(index, member_status): (usize, &Option<MemberStatus>)| {
+            let position = member_status.as_ref()?.position;
+            position.leads.then_some((position.term, index))
+        };
+        let newest = statuses.iter().enumerate().filter_map(leads).max();
+        newest.map(|(_, index)| index)
+    }
+
     /// Returns the ID that a member reported in its latest status.
     pub(super) fn id(&self, index: usize) -> Option<u64> {
         self.latest(index).map(|member_status| member_status.id)
@@ -128,12 +139,6 @@ impl ClusterView for PolledView<'_> {
     }
 
     fn leader(&self) -> Option<usize> {
-        let statuses = self.poller.latest.borrow();
-        let leads = |(index, member_status): (usize, &Option<MemberStatus>)| {
-            let position = member_status.as_ref()?.position;
-            position.leads.then_some((position.term, index))
-        };
-        let newest = statuses.iter().enumerate().filter_map(leads).max();
-        newest.map(|(_, index)| index)
+        self.poller.leader()
     }
 }

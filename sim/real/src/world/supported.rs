@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use quorate_core::decisions::policy::Policies;
-use quorate_sim::case::deployment::Deployment;
 use quorate_sim::case::load::Group;
 use quorate_sim::case::options::{Case, ComparisonOptions, Options};
 use quorate_sim::case::plan::{Action, Comparison, Fault, Field, Subject, Trigger, engine_only};
@@ -45,7 +44,9 @@ pub fn resolve_scenario(scenario: &Scenario, seed: u64) -> Result<SupportedScena
 /// Describes each setting, fault and client group of `case` that real processes cannot reproduce.
 pub fn omissions(case: &Case) -> Vec<String> {
     let Options { plan, load, .. } = &case.options;
-    let faults = plan.iter().filter_map(|fault| check_fault(fault).err());
+    let faults = plan
+        .iter()
+        .filter_map(|it| check_fault(it, &case.options).err());
     let groups = load.groups.iter().filter_map(|it| check_group(it).err());
     let settings = unsupported_settings(case).map(str::to_owned);
     settings.chain(faults).chain(groups).collect()
@@ -176,19 +177,7 @@ fn corruption_check_flags(checks: ComparisonOptions) -> Vec<String> {
 
 fn unsupported_settings(case: &Case) -> impl Iterator<Item = &'static str> {
     let options = &case.options;
-    let Deployment {
-        topology, traffic, ..
-    } = &options.deployment;
-    let slows_links = |it: &Fault| matches!(it.action, Action::SlowLinks(_));
     let unsupported = [
-        (
-            traffic.iter().any(|it| it.region != traffic[0].region),
-            "real clients must all be in one region",
-        ),
-        (
-            topology.is_some() && options.plan.iter().any(slows_links),
-            "slow-links with a [[link]] requires the core simulator",
-        ),
         (
             case.policies != Policies::default(),
             "automatic membership and leadership policies require the core simulator",
@@ -227,8 +216,13 @@ fn check_group(group: &Group) -> Result<(), String> {
 }
 
 /// Fails with the reason if `fault` cannot be injected into real processes.
-pub(super) fn check_fault(fault: &Fault) -> Result<(), String> {
+pub(super) fn check_fault(fault: &Fault, options: &Options) -> Result<(), String> {
     let reason = match fault.action {
+        Action::SlowDisk(_) | Action::StalledDisk | Action::CutLink
+            if options.deployment.is_production =>
+        {
+            return check_triggers(fault);
+        }
         engine_only!() => "this fault requires the core simulator",
         Action::Resize { .. } => "resizes require the core simulator",
         Action::Crash
@@ -248,7 +242,9 @@ pub(super) fn check_fault(fault: &Fault) -> Result<(), String> {
         | Action::LostDisk
         | Action::ReplaceMember => return check_triggers(fault),
         Action::Fuse(_) => "power loss during a disk operation requires a simulated disk",
-        Action::SlowDisk(_) | Action::StalledDisk => "disk latency faults require a simulated disk",
+        Action::SlowDisk(_) | Action::StalledDisk => {
+            "disk latency faults require a simulated disk, or the production base"
+        }
         Action::FailedSync
         | Action::Rot(_)
         | Action::LostWrite
@@ -358,7 +354,7 @@ mod tests {
                     _ => continue,
                 };
                 seen.insert(class);
-                let reason = check_fault(fault).err();
+                let reason = check_fault(fault, &case.options).err();
                 assert_eq!(reason.is_some(), is_omitted, "{fault}");
                 if let Some(reason) = reason {
                     assert!(reason.starts_with(fault.action.name()), "{reason}");

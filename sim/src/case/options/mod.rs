@@ -7,6 +7,7 @@
 mod availability;
 mod backup;
 mod branch;
+pub(crate) mod length;
 mod normalize;
 mod repair;
 mod space;
@@ -377,6 +378,7 @@ impl Options {
                 .pick(&[Target::Any, Target::Any, Target::Leader])
                 .clone(),
             extent: Extent::Target,
+            hits_clients: false,
             from: Trigger::At(from_ns),
             until: Trigger::At(0),
         });

@@ -12,6 +12,7 @@ pub(crate) const SAFETY_NS_MIN: u64 = 100_000_000;
 /// and resets unused settings.
 pub fn normalize(options: &mut Options) {
     options.crash_point = None;
+    options.members = options.members.max(options.deployment.members_min());
     options.apply_topology();
     options.safety_ns = options.safety_ns.max(SAFETY_NS_MIN);
     for group in &mut options.load.groups {
@@ -32,7 +33,7 @@ pub fn normalize(options: &mut Options) {
         };
         let has_members = match &fault.extent {
             Extent::Members(numbers) => numbers.iter().all(|it| *it <= members),
-            Extent::Target | Extent::Region => true,
+            Extent::Target | Extent::Region | Extent::Link(_) => true,
         };
         let is_late = matches!(fault.from, Trigger::At(at_ns) if at_ns >= safety_ns);
         fits && has_members && !is_late
@@ -46,6 +47,11 @@ pub fn normalize(options: &mut Options) {
         }
         if let Extent::Members(numbers) = &fault.extent {
             fault.target = Target::Member(numbers[0]);
+        }
+        if let (Extent::Link(regions), Some(topology)) =
+            (&fault.extent, &options.deployment.topology)
+        {
+            fault.target = Target::Member(topology.first_member_in(regions).unwrap_or(1));
         }
         if fault.action.is_setting() {
             fault.from = Trigger::At(0);
@@ -62,6 +68,7 @@ pub fn normalize(options: &mut Options) {
             number_max = members + VOTERS_MAX;
         }
     }
+    options.fit_to_faults();
 }
 
 /// Returns the fault schedule `plan` without the faults whose index satisfies `is_removed`.

@@ -260,6 +260,7 @@ impl Options {
             action,
             target,
             extent: Extent::Target,
+            hits_clients: false,
             from,
             until,
         });

@@ -5,6 +5,8 @@
 //! random number stream for those choices. Removing one fault therefore does not change the choices
 //! of the others, so faults can be removed to minimize a failing run.
 
+mod links;
+
 use std::fmt;
 
 use crate::case::deployment::Deployment;
@@ -18,7 +20,7 @@ const MILLISECOND: u64 = 1_000_000;
 const SECOND: u64 = 1000 * MILLISECOND;
 
 /// A deadline that is later than the end of any run, for a trigger without a time limit.
-pub(crate) const FOREVER_NS: u64 = 30 * 24 * 3600 * SECOND;
+pub const FOREVER_NS: u64 = 30 * 24 * 3600 * SECOND;
 
 /// The name of the silent data corruption fault. A run that injects this fault ends by checking
 /// that the cluster detects the corruption.
@@ -72,6 +74,8 @@ pub struct Fault {
     pub target: Target,
     /// The members that the fault hits together with its target.
     pub extent: Extent,
+    /// Whether a network fault also hits the connections of the open-loop clients.
+    pub hits_clients: bool,
     /// The trigger that starts the fault.
     pub from: Trigger,
     /// The trigger that ends the fault. Its times are relative to the start of the fault.
@@ -88,6 +92,8 @@ pub enum Extent {
     Members(Vec<u64>),
     /// All members in the target's region.
     Region,
+    /// The members of the two regions with these indexes, on the links between those regions.
+    Link([usize; 2]),
 }
 
 /// The time, condition or event that starts or ends a fault.
@@ -273,6 +279,7 @@ impl Swarm {
                         false => Target::Any,
                     },
                     extent: Extent::Target,
+                    hits_clients: false,
                     from: Trigger::At(at_ns),
                     until: Trigger::At(stream.with_tail(self.length_ns)),
                 });
@@ -302,6 +309,7 @@ impl Fault {
             Extent::Target => *member == target,
             Extent::Members(numbers) => numbers.contains(member),
             Extent::Region => deployment.region_of(*member) == deployment.region_of(target),
+            Extent::Link(regions) => regions.contains(&deployment.region_of(*member)),
         };
         members.iter().copied().filter(is_hit).collect()
     }
@@ -415,6 +423,7 @@ impl fmt::Display for Extent {
                 .iter()
                 .try_for_each(|it| write!(f, " and m{it}")),
             Self::Region => f.write_str(" and its region"),
+            Self::Link(_) => f.write_str(" and the link of its region"),
         }
     }
 }
@@ -443,6 +452,7 @@ impl fmt::Display for Fault {
         }?;
         match until {
             _ if self.action.is_momentary() => Ok(()),
+            Trigger::At(FOREVER_NS) => f.write_str(", lasts forever"),
             Trigger::At(_) => write!(f, ", lasts {until}"),
             _ => write!(f, ", ends {until}"),
         }
@@ -469,6 +479,7 @@ mod tests {
             action: Action::Partition(Shape::Isolate, Direction::Out),
             target: Target::Leader,
             extent: Extent::Target,
+            hits_clients: false,
             from: Trigger::At(2 * SECOND),
             until: Trigger::At(SECOND / 2),
         };

@@ -241,6 +241,9 @@ impl World {
             is_unfenced: false,
         };
         let process = self.cx.machines.process_mut(member);
+        if pending.may_be_held() {
+            process.held.insert(ticket);
+        }
         process.pending.insert(ticket, pending);
         self.cx.recorder.ticket(id, ticket);
         self.majority.on_request(&request);
@@ -295,7 +298,7 @@ impl World {
         }
         self.cx.count("request rejected: over quota");
         self.cx.count(Condition::Quota.counter());
-        self.cx.recorder.availability.lacks_space = true;
+        self.cx.recorder.availability.on_no_space();
         let raise = alarm_call(AlarmAction::Activate, member.0, pb::AlarmType::Nospace);
         self.submit_as(OPERATOR, member, raise)?;
         Ok(true)
@@ -312,7 +315,9 @@ impl World {
         let process = cx.machines.process(member);
         let is_excused = result.as_ref().is_err_and(|it| process.is_excused(it));
         cx.recorder.response(member, ticket, &result);
-        let pending = cx.machines.process_mut(member).pending.remove(&ticket);
+        let process = cx.machines.process_mut(member);
+        process.held.remove(&ticket);
+        let pending = process.pending.remove(&ticket);
         let pending = cx.checks.match_response(member, ticket, pending, &result)?;
         self.majority.check_availability(cx, member, &pending)?;
         cancellation::check_canceled_write(cx, member, ticket, &pending, &result)?;
@@ -370,7 +375,8 @@ impl World {
         }
         check_reply(&mut self.cx, member, &pending, &result)?;
         self.reply_to_application(member, pending.operation, &pending.call, &result);
-        self.traffic.on_reply(&mut self.cx, &pending, &result);
+        self.traffic
+            .on_reply(&mut self.cx, member, &pending, &result);
         let client = self.workload.clients.get(pending.client);
         if client.is_some_and(|client| client.awaited(pending.operation).is_some()) {
             let error = result.as_ref().err();

@@ -12,6 +12,7 @@ use crate::engine::check::liveness::contract;
 use crate::engine::check::outcome::Checked;
 use crate::engine::world::event::Event;
 use crate::engine::world::{Context, World};
+use crate::scenario::availability::Availability;
 
 /// The fraction of event-triggered faults that start before any other step, in parts per million.
 const IMMEDIATE_PPM: u32 = 300_000;
@@ -32,13 +33,21 @@ impl World {
             self.healing.note_settled(cx, member);
         }
         // The first election is no outage, unless a fault may have delayed it.
-        if cx.recorder.is_bootstrapping && cx.leader().is_some() {
+        if cx.recorder.is_bootstrapping
+            && let Some(leader) = cx.leader()
+            && self.place_first_leader(leader)
+        {
+            let cx = &mut self.cx;
             cx.recorder.is_bootstrapping = false;
             if cx.is_injecting_faults && !self.faults.has_injected_failure() {
-                cx.recorder.availability = Default::default();
+                cx.recorder.availability = Availability::new(&cx.setup.options);
                 cx.recorder.first_term = cx.checks.raft.newest_leader_term();
             }
             self.traffic.start(cx);
+        }
+        let cx = &mut self.cx;
+        if let Some(at_ns) = cx.network.take_stream_timer() {
+            cx.schedule(at_ns, Event::PollStreams);
         }
         if self.faults.awaiting_events.is_empty() {
             return Ok(());

@@ -11,6 +11,7 @@ mod partitions;
 pub(super) mod state;
 mod stop;
 mod timing;
+mod transfers;
 mod triggers;
 mod unplanned;
 
@@ -20,7 +21,6 @@ use quorate_core::protocol::interface::{Input, MemoryPressure};
 
 use crate::case::plan::{Action, Alteration, Direction, Extent, RotTarget, Shape};
 use crate::engine::check::outcome::Checked;
-use crate::engine::clients::workload::call::Call;
 use crate::engine::members::availability;
 use crate::engine::operator;
 use crate::engine::recovery::recover::Recovery;
@@ -82,7 +82,6 @@ impl World {
 
     fn begin_on(&mut self, number: usize, member: MemberId) -> Checked {
         let cx = &mut self.cx;
-        self.faults.latest_start_ns = cx.now_ns;
         let fault = &mut self.faults.states[number];
         let (action, spec) = (fault.plan.action.clone(), fault.plan.action.spec());
         let hits_joiner = cx.machines[&member].joiner.is_some()
@@ -101,7 +100,19 @@ impl World {
         fault.incarnation = cx.machines[&member].incarnation;
         cx.recorder
             .member_event(member, MemberEvent::FaultBegins(number, spec.name));
-        if !fault.plan.action.is_momentary() {
+        if cx.setup.options.is_measured() {
+            let (plan, deployment) = (&fault.plan, &cx.setup.options.deployment);
+            let label = plan.label(cx.machines[&member].number, deployment);
+            cx.recorder
+                .availability
+                .on_fault_start(cx.now_ns, number, label);
+            if action.is_momentary() {
+                cx.recorder.availability.on_fault_end(cx.now_ns, number);
+            }
+            let until_ns = &mut self.faults.observed_until_ns;
+            *until_ns = (*until_ns).max(cx.now_ns + plan.observed_ns());
+        }
+        if !action.is_momentary() {
             let duration_ns = self.faults.activate(number);
             cx.schedule_after(duration_ns, Event::FaultEnds(number));
         }
@@ -112,6 +123,8 @@ impl World {
         let steady_leader = steady_leader.filter(|_| is_single);
         self.majority
             .observe_fault(&mut self.cx, (number, &action), member, steady_leader);
+        // A transfer counts only once the leadership has moved.
+        let has_effect = has_effect && action != Action::Transfer;
         // An idle connection is reset too, although the statistics count only the resets that drop
         // a message.
         if has_effect || action == Action::Reset {
@@ -159,8 +172,7 @@ impl World {
                 self.pause(member);
             }
             Action::Transfer => {
-                cx.count("leader transfer");
-                self.probe(member, Call::Transfer)?;
+                self.begin_transfer(number, member)?;
                 return Ok(self.cx.checks.voter_count() > 1);
             }
             Action::LostDisk | Action::ReplaceMember => {
@@ -208,7 +220,8 @@ impl World {
                 return Ok(faults.degrade(cx, number, LinkFault::Narrow(bytes)));
             }
             Action::Reset => {
-                return Ok(faults.reset_connections(cx, number, member));
+                let had_clients = self.traffic.reset_connections(cx, member);
+                return Ok(faults.reset_connections(cx, number, member) || had_clients);
             }
             Action::Fuse(_)
             | Action::FailedSync
@@ -343,7 +356,10 @@ impl World {
                 self.cx.schedule_after(period_ns, Event::FaultSteps(number));
             }
             Action::RollingRestart => {
-                let members = self.cx.machines.members();
+                let mut members = self.cx.machines.members();
+                if self.cx.setup.options.is_measured() {
+                    members.sort_by_key(|it| self.cx.machines[it].number);
+                }
                 let count = members.len() as u64;
                 let period_ns = fault.plan.until.latest_ns() / count;
                 let member = members[(step % count) as usize];
@@ -377,6 +393,9 @@ impl World {
         cx.recorder
             .member_event(member, MemberEvent::FaultEnds(number));
         let now_ns = cx.now_ns;
+        if cx.is_injecting_faults {
+            cx.recorder.availability.on_fault_end(now_ns, number);
+        }
         let machine = &mut cx.machines[&member];
         match fault.plan.action {
             Action::OldDisk | Action::PartialRestore | Action::Unmount => {
@@ -490,13 +509,16 @@ impl Faults {
         shape: Shape,
         direction: Direction,
     ) -> bool {
+        if self.degrade_routes(cx, number, LinkFault::Cut) {
+            return true;
+        }
         let members = cx.machines.members();
         let links = self.states[number].links_to_cut(&members, shape, direction);
         for &(from, to) in &links {
             cx.network.add_fault(number, from, to, LinkFault::Cut);
         }
         if links.is_empty() {
-            return false;
+            return self.states[number].plan.hits_clients;
         }
         cx.count(match shape {
             Shape::Isolate => "partition: one member isolated",
@@ -527,18 +549,21 @@ impl Faults {
     /// Applies `link_fault` in both directions to all links of the member that fault `number`
     /// targets. Returns `false` if that member has no peers.
     fn degrade(&mut self, cx: &mut Context, number: usize, link_fault: LinkFault) -> bool {
+        if self.degrade_routes(cx, number, link_fault) {
+            return true;
+        }
         let member = self.states[number].member();
         let peers = cx.machines.peers_of(member);
         cx.degrade_links(number, member, &peers, link_fault);
-        !peers.is_empty()
+        !peers.is_empty() || self.states[number].plan.hits_clients
     }
 
-    /// Resets the member's connections to one random peer or to all peers. Returns `false` if no
-    /// message was in flight.
+    /// Resets the member's connections to all peers, or in a run that is not measured perhaps to
+    /// one. Returns `false` if no message was in flight.
     fn reset_connections(&mut self, cx: &mut Context, number: usize, member: MemberId) -> bool {
         let mut others = cx.machines.peers_of(member);
         let stream = &mut self.states[number].stream;
-        if others.len() > 1 && stream.chance(500_000) {
+        if others.len() > 1 && !cx.setup.options.is_measured() && stream.chance(500_000) {
             others = vec![*stream.pick(&others)];
         }
         let mut lost = 0;

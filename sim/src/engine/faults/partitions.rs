@@ -1,9 +1,44 @@
-//! Maps a partition to the individual links that it cuts.
+//! Maps a network fault to the individual links that it hits.
 
 use quorate_core::primitives::types::MemberId;
 
-use super::state::FaultState;
+use super::state::{FaultState, Faults};
 use crate::case::plan::{Direction, Shape};
+use crate::engine::world::Context;
+use crate::runtime::network::{LinkFault, clients_of};
+
+impl Faults {
+    /// Applies `link_fault` to the clients' links that fault `number` hits, and to its link between
+    /// two regions. Returns whether it has such a link, and so hits no other.
+    pub(super) fn degrade_routes(
+        &self,
+        cx: &mut Context,
+        number: usize,
+        link_fault: LinkFault,
+    ) -> bool {
+        let (fault, machines) = (&self.states[number], &cx.machines);
+        let members = Vec::from_iter(machines.members().iter().map(|it| machines[it].number));
+        let (target, deployment) = (
+            machines[&fault.member()].number,
+            &cx.setup.options.deployment,
+        );
+        let id = |number: u64| machines.by_number(number).expect("it is a member");
+        let to_clients = fault
+            .plan
+            .client_links(target, &members, deployment)
+            .into_iter();
+        let to_clients = to_clients.map(|(region, member)| (clients_of(region), id(member)));
+        let between_regions = fault.plan.region_links(&members, deployment);
+        let to_peers = between_regions
+            .iter()
+            .flatten()
+            .map(|(from, to)| (id(*from), id(*to)));
+        for (from, to) in to_clients.chain(to_peers) {
+            cx.network.add_fault(number, from, to, link_fault);
+        }
+        between_regions.is_some()
+    }
+}
 
 impl FaultState {
     /// Returns the links to cut, as (from, to) pairs, to create a network partition around the

@@ -3,6 +3,7 @@
 
 use quorate_core::primitives::types::MemberId;
 
+use super::transfers::PendingTransfer;
 use crate::case::plan::{Action, Fault, Target, Trigger};
 use crate::engine::world::machine::Machines;
 use crate::runtime::names::hash_name;
@@ -22,8 +23,11 @@ pub(crate) struct Faults {
     /// The indexes in `states` of the settings, and of the faults that have taken effect.
     pub(super) injected: Vec<usize>,
     pub(super) armed: Vec<ArmedFault>,
-    /// The time at which the latest fault began.
-    pub(crate) latest_start_ns: u64,
+    pub(super) transfers: Vec<PendingTransfer>,
+    /// The time from which the simulator may ask again to move the first leader.
+    pub(super) next_placement_ns: u64,
+    /// The time until which a measured run must last, given the faults that have begun.
+    pub(crate) observed_until_ns: u64,
 }
 
 /// The runtime state of one planned fault.
@@ -85,7 +89,9 @@ impl Faults {
             states: plan.iter().enumerate().map(state).collect(),
             throttles: Vec::new(),
             armed: Vec::new(),
-            latest_start_ns: 0,
+            transfers: Vec::new(),
+            next_placement_ns: 0,
+            observed_until_ns: 0,
             injected: Vec::from_iter((0..plan.len()).filter(|it| plan[*it].action.is_setting())),
             conditional: waiting(|it| matches!(it, Trigger::When { .. })),
             awaiting_events: waiting(|it| matches!(it, Trigger::Event { .. })),

@@ -2,6 +2,8 @@
 //! for the calls in progress, and exit. The final checkpoint is left out, because it only speeds up
 //! the next start.
 
+use quorate_core::decisions::timeouts;
+
 use crate::engine::check::outcome::Checked;
 use crate::engine::clients::workload::call::Call;
 use crate::engine::machine::Exit;
@@ -9,9 +11,8 @@ use crate::engine::world::World;
 use crate::engine::world::event::Event;
 use crate::runtime::record::notes::Note;
 
-/// The server's limits for the two steps.
-const TRANSFER_TIMEOUT_NS: u64 = 1_500_000_000;
-const DRAIN_TIMEOUT_NS: u64 = 500_000_000;
+const TRANSFER_TIMEOUT_NS: u64 = timeouts::TRANSFER_AT_STOP.as_nanos() as u64;
+const DRAIN_TIMEOUT_NS: u64 = timeouts::DRAIN_AT_STOP.as_nanos() as u64;
 
 const POLL_NS: u64 = 2_000_000;
 

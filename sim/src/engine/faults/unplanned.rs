@@ -29,6 +29,7 @@ impl World {
             action,
             target: Target::Member(self.cx.machines[&member].number),
             extent: Extent::Target,
+            hits_clients: false,
             from: Trigger::At(self.cx.now_ns),
             until: Trigger::At(duration_ns),
         };

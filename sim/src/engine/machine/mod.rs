@@ -40,7 +40,8 @@ pub(crate) use snapshots::ReceiveError;
 pub(crate) use startup::StartupState;
 pub(crate) use step::Effect;
 
-/// The maximum latency of a disk operation, not counting a stalled-disk fault.
+/// The maximum latency of a disk operation, not counting a stalled-disk fault. It keeps the random
+/// tails from outlasting the faults. A measured run has no such limit.
 const DISK_NS_MAX: u64 = 3_000_000_000;
 
 /// A simulated machine that hosts one member. `S` is the host's state for each process, and `E` is
@@ -111,6 +112,7 @@ pub(crate) struct Settings {
     pub(crate) seed: u64,
     /// Whether the process has the server's defaults, and the disk a steady latency.
     pub(crate) is_production: bool,
+    pub(crate) is_measured: bool,
     pub(crate) storage: StorageOptions,
     pub(crate) disk: DiskOptions,
     /// The maximum drift of the clock, in parts per million.
@@ -304,7 +306,10 @@ impl<S, E> Machine<S, E> {
                 .between(typical_ns * 9 / 10, typical_ns * 11 / 10),
             false => self.timing.with_tail(typical_ns),
         };
-        let duration_ns = (latency_ns * delay_factor).min(DISK_NS_MAX);
+        let mut duration_ns = latency_ns.saturating_mul(delay_factor);
+        if !self.settings.is_measured {
+            duration_ns = duration_ns.min(DISK_NS_MAX);
+        }
         let begins_ns = now_ns.max(self.stalled_until_ns);
         self.stalls += u64::from(stalls || begins_ns > now_ns);
         self.scheduled.push((begins_ns + duration_ns, task));

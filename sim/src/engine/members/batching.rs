@@ -34,7 +34,10 @@ impl HeldRequests {
 /// Checks after a node step that batching has neither reordered nor starved a request.
 pub(crate) fn check_held_requests(cx: &mut Context, member: MemberId, now: Time) -> Checked {
     let state = &mut cx.machines.process_mut(member).host;
-    let oldest = state.pending.iter().find(|(_, it)| it.is_held());
+    let oldest = state
+        .held
+        .first()
+        .map(|ticket| (ticket, &state.pending[ticket]));
     let (kind, counter) = match oldest.map(|(_, it)| &it.call) {
         Some(Call::Propose(_)) => ("proposal", "proposal held for batching"),
         _ => ("read or renewal", "read or renewal held for batching"),

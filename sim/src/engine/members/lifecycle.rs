@@ -19,6 +19,7 @@ use crate::engine::world::event::Event;
 use crate::engine::world::machine::ProcessState;
 use crate::engine::world::trace_event::MemberEvent;
 use crate::engine::world::{Context, World};
+use crate::runtime::network::Host;
 use crate::runtime::record::notes::Note;
 
 /// The hint for a checkpoint that a member cannot use, although its disk is intact.
@@ -185,6 +186,11 @@ impl World {
     pub(crate) fn end_process(&mut self, member: MemberId, exit: Exit) {
         self.traffic.on_exit(&mut self.cx, member, exit);
         let process = self.cx.machines[&member].end_process(exit);
+        match exit {
+            Exit::PowerLoss => self.cx.network.set_host(member, Host::Off),
+            Exit::Crash if process.is_some() => self.cx.network.set_host(member, Host::Exited),
+            Exit::Crash => {}
+        }
         // A machine without power refuses no connection.
         if process.is_some() && exit == Exit::Crash {
             availability::report_exit(&mut self.cx, member);
@@ -213,11 +219,15 @@ impl World {
         self.cx.recorder.note(Note::Paused, member, 0);
         self.cx.machines[&member].is_paused = true;
         self.cx.machines[&member].set_throttled(false);
+        self.cx.network.set_host(member, Host::Paused);
     }
 
     /// Resumes a paused process and schedules all events that became due during the pause.
     pub(crate) fn resume(&mut self, member: MemberId) {
         self.cx.hold(Condition::Paused, Scope::Member(member.0));
+        if self.cx.network.host(member) == Host::Paused {
+            self.cx.network.set_host(member, Host::Running);
+        }
         for event in self.cx.machines[&member].resume() {
             self.cx.schedule_in_process(self.cx.now_ns, member, event);
         }
@@ -236,6 +246,7 @@ impl World {
 /// already have passed it.
 pub(crate) fn start(cx: &mut Context, member: MemberId, startup: StartupState) -> Checked {
     cx.hold(Condition::Down, Scope::Member(member.0));
+    cx.network.set_host(member, Host::Running);
     start_process(cx, member, startup);
     let machine = &cx.machines[&member];
     cx.checks

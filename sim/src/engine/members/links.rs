@@ -9,7 +9,9 @@ use quorate_core::primitives::error::RequestError;
 use quorate_core::primitives::types::{MemberId, Time};
 use quorate_core::protocol::interface::{Input, MembersChange};
 
+use crate::engine::check::client::{Condition, Scope};
 use crate::engine::check::strict::{self, Voter};
+use crate::engine::world::Context;
 use crate::engine::world::machine::Machines;
 use crate::runtime::network::Network;
 
@@ -64,6 +66,25 @@ impl PeerLinks {
     }
 }
 
+/// Runs the timers of the peer streams, and delivers the messages that have waited in them.
+pub(crate) fn poll_streams(cx: &mut Context) {
+    hold_interruptions(cx);
+    let deliveries = cx.network.poll_streams(cx.now_ns);
+    for delivery in &deliveries {
+        let delay_ns = delivery.at_ns - delivery.sent_ns;
+        cx.checks.timeliness.on_delay(delivery.at_ns, delay_ns);
+    }
+    cx.schedule_deliveries(deliveries);
+}
+
+/// Tells the checkers about each link on which TCP has not recovered from a fault.
+pub(crate) fn hold_interruptions(cx: &mut Context) {
+    for (one, other) in cx.network.interrupted_links() {
+        cx.hold(Condition::MessageLoss, Scope::Link(one.0, other.0));
+        cx.disturb();
+    }
+}
+
 /// Finds the peers that have become reachable or unreachable for each running member, since that
 /// member was last notified. For each change, returns the ID of the member to notify and the
 /// `PeerActivity` input to give it.
@@ -76,8 +97,10 @@ pub(crate) fn link_changes(machines: &Machines, network: &Network) -> Vec<(Membe
         let listed = status.members.iter();
         let listed: BTreeSet<_> = listed.map(|member| MemberId(member.id)).collect();
         let is_up = |other: &MemberId| {
-            let is_linked = network.is_linked(observer, *other);
-            listed.contains(other) && running.contains(other) && is_linked
+            // Streams notice a silent peer only after their timeout.
+            let is_linked = || running.contains(other) && network.is_linked(observer, *other);
+            let is_connected = network.is_connected(observer, *other);
+            listed.contains(other) && is_connected.unwrap_or_else(is_linked)
         };
         for &member in machines.keys().filter(|other| **other != observer) {
             let is_active = is_up(&member);

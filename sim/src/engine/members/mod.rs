@@ -9,6 +9,7 @@ pub(super) mod lifecycle;
 pub(super) mod links;
 pub(super) mod node_step;
 pub(super) mod rejoin;
+pub(super) mod slow_disk;
 pub(super) mod snapshots;
 pub(super) mod storage;
 pub(super) mod volumes;

@@ -161,6 +161,7 @@ impl World {
         checks.check_leases_after_step(self.cx.now_ns, machines, member)?;
         if position.leads && !before.leads {
             self.majority.on_elected(&self.cx, member);
+            self.faults.on_elected(&mut self.cx, member);
         }
         Ok(())
     }

@@ -5,7 +5,7 @@
 
 use quorate_core::primitives::repair::Cause;
 use quorate_core::primitives::types::MemberId;
-use quorate_core::protocol::interface::{Input, Request};
+use quorate_core::protocol::interface::Input;
 
 use super::World;
 use super::event::Event;
@@ -208,12 +208,7 @@ impl World {
             Command::LosePower => self.power_off(member),
             Command::SetPaused(true) => self.pause(member),
             Command::SetPaused(false) => self.resume(member),
-            Command::TransferLeadership(to) => {
-                let (_, input) =
-                    cx.machines[&member].request_input(|_| Request::TransferLeader(to));
-                self.majority.on_transfer();
-                cx.push_input(member, input);
-            }
+            Command::TransferLeadership(to) => self.transfer_leadership(member, to),
         }
         self.cx.disturb();
         self.majority.drop_unhealthy_voters(&self.cx);
@@ -223,12 +218,17 @@ impl World {
     /// Continues the workload and the active faults past `end_ns`, until the figures are complete or
     /// the overtime is over.
     pub(crate) fn extend_workload(&mut self, end_ns: u64) {
-        self.faults.cancel_pending();
         let (now_ns, cx) = (self.cx.now_ns, &mut self.cx);
+        // A fault that has waited for a condition may need a longer run than was planned.
+        let observed_ns = self.faults.observed_until_ns;
+        if observed_ns > end_ns {
+            cx.setup.options.safety_ns = observed_ns;
+            return cx.schedule(observed_ns, Event::Overtime(observed_ns));
+        }
+        self.faults.cancel_pending();
         let options = &mut cx.setup.options;
         let left_ns = end_ns + options.overtime_ns - now_ns;
-        let (seen, fault_ns) = (&mut cx.recorder.availability, self.faults.latest_start_ns);
-        if !seen.needs_overtime(end_ns, fault_ns) || left_ns == 0 {
+        if !cx.recorder.availability.needs_overtime(end_ns) || left_ns == 0 {
             return cx.schedule(now_ns, Event::Heal);
         }
         // The checkers take this time as the end of the faults.

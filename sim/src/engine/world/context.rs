@@ -12,6 +12,7 @@ use crate::engine::check::client::{Condition, Scope};
 use crate::engine::check::hooks::Checkers;
 use crate::engine::check::members::Members;
 use crate::engine::machine::Task;
+use crate::engine::members::slow_disk;
 use crate::runtime::network::{Delivery, LinkFault, Network};
 use crate::runtime::queue::EventQueue;
 use crate::runtime::record::notes::Note;
@@ -81,7 +82,7 @@ impl Context {
             self.checks.coverage.count("disk stalled");
         }
         while let Some((at_ns, task)) = self.machines[&member].next_scheduled() {
-            self.schedule_in_process(at_ns, member, ProcessEvent::Task(task));
+            slow_disk::schedule(self, member, at_ns, task);
         }
         result
     }
@@ -90,7 +91,10 @@ impl Context {
     pub(crate) fn boot_later(&mut self, member: MemberId) {
         let restart_ns = self.setup.options.restart_ns;
         let machine = &mut self.machines[&member];
-        let after_ns = machine.restart_stream.with_tail(restart_ns);
+        let after_ns = match self.setup.options.deployment.is_production {
+            true => restart_ns,
+            false => machine.restart_stream.with_tail(restart_ns),
+        };
         self.schedule_boot(after_ns, member);
     }
 
@@ -156,6 +160,9 @@ impl Context {
         let deployment = &self.setup.options.deployment;
         if deployment.topology.is_none() {
             return;
+        }
+        if let Some(region) = deployment.region_name(self.machines[&member].number) {
+            self.recorder.region(member, region);
         }
         let region = deployment.region_of(self.machines[&member].number);
         for (&peer, machine) in self.machines.iter().filter(|(id, _)| **id != member) {

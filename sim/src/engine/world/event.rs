@@ -6,9 +6,11 @@ use quorate_core::primitives::types::MemberId;
 
 use super::machine::Machines;
 use crate::engine::clients::slow_reads::SlowRead;
+use crate::engine::clients::traffic::{ServerEvent, TrafficEvent};
 use crate::engine::machine::Task;
 use crate::engine::members::hash_queries::HashQueryStep;
 use crate::engine::members::rejoin::{Query, RejoinEvent};
+use crate::engine::members::slow_disk::SlowTask;
 use crate::engine::members::snapshots::{Download, SnapshotTransfer};
 use crate::runtime::network::Delivery;
 
@@ -29,7 +31,7 @@ pub(crate) enum Event {
     /// A message travels between an application and a member, or the application's timer expires.
     Application(Box<crate::engine::clients::application::ApplicationEvent>),
     /// An event of the open-loop clients.
-    Traffic(Box<crate::engine::clients::traffic::TrafficEvent>),
+    Traffic(Box<TrafficEvent>),
     /// The client with this index starts the operation after this one, unless it already has.
     ClientStarts(usize, u64),
     /// A request arrives at a member. The fields are the client's index and its operation number.
@@ -52,6 +54,8 @@ pub(crate) enum Event {
     CheckMajority,
     /// Notifies each member of the peer links that have gone up or down.
     PollLinks,
+    /// Runs the timers of the peer streams, on the production base.
+    PollStreams,
     /// The simulated operator takes the next step in changing the membership.
     Reconfigure,
     /// The simulated operator checks for NOSPACE alarms.
@@ -79,6 +83,10 @@ pub(crate) enum Event {
 pub(crate) enum ProcessEvent {
     /// One of the server's threads does a piece of work.
     Task(Task),
+    /// A disk operation that a fault has slowed down may complete.
+    SlowTask(Box<SlowTask>),
+    /// The member serves the open-loop clients.
+    Traffic(Box<ServerEvent>),
     /// The watcher with this index reads from its watch stream.
     ReadWatchStream(usize),
     /// Runs the next step of a query in which a member collects the `HashKV` values of its peers.
@@ -153,6 +161,8 @@ impl Event {
                 ProcessEvent::Task(
                     Task::PreallocateSegment(_) | Task::PurgeSegment | Task::ManageSpace,
                 )
+                | ProcessEvent::SlowTask(_)
+                | ProcessEvent::Traffic(_)
                 | ProcessEvent::HashQuery(_)
                 | ProcessEvent::ReadRange(_)
                 | ProcessEvent::PeerDown(_)

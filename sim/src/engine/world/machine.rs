@@ -1,6 +1,6 @@
 //! The machines of a run, and the state that the checkers keep for each running process.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_core::decisions::availability::Availability;
@@ -41,6 +41,8 @@ pub(crate) type Process = machine::Process<ProcessState>;
 pub(crate) struct ProcessState {
     /// Client requests that have no response yet.
     pub(crate) pending: BTreeMap<Ticket, PendingRequest>,
+    /// The pending requests that batching may hold, and that the node has not received.
+    pub(crate) held: BTreeSet<Ticket>,
     /// Pending requests to promote a learner. Each request waits until this member has applied
     /// every entry that was committed when the request arrived.
     pub(crate) promotions: Vec<Promotion>,
@@ -130,11 +132,10 @@ pub(crate) struct PendingRequest {
 }
 
 impl PendingRequest {
-    /// Returns whether this is a request that batching may hold, and the node has not received.
-    pub(crate) fn is_held(&self) -> bool {
+    /// Returns whether this is a request that batching may hold.
+    pub(crate) fn may_be_held(&self) -> bool {
         use Call::{Propose, Read, ReadTxn, Renew};
-        let may_be_held = matches!(self.call, Propose(_) | Read(_) | ReadTxn(_) | Renew(_));
-        self.handled_at == Time(0) && may_be_held
+        matches!(self.call, Propose(_) | Read(_) | ReadTxn(_) | Renew(_))
     }
 
     /// Returns whether the request timeout applies to this request.
@@ -262,6 +263,7 @@ impl Machine {
         let settings = Settings {
             seed,
             is_production: options.deployment.is_production,
+            is_measured: options.is_measured(),
             storage: options.storage.clone(),
             disk: options.disk,
             clock_rate_ppm: options.clocks.rate_ppm,
@@ -282,10 +284,12 @@ impl ProcessState {
     /// Records an input that the node of `member` is about to handle.
     pub(crate) fn on_input(&mut self, member: MemberId, node: &Node, input: &Input, now: Time) {
         if let Input::Request { ticket, request } = input {
-            let waiting = self.pending.values().filter(|it| it.is_held());
-            let arrived_ns = self.pending.get(ticket).map(|it| it.arrived_ns);
-            let mut waiting = waiting.map(|it| Some(it.arrived_ns));
-            self.held_requests.was_overtaken |= waiting.any(|it| it < arrived_ns);
+            let arrived_ns = |ticket: &Ticket| self.pending.get(ticket).map(|it| it.arrived_ns);
+            // Tickets increase, so the first one has waited longest.
+            let oldest_ns = self.held.first().and_then(arrived_ns);
+            self.held_requests.was_overtaken |=
+                oldest_ns.is_some() && oldest_ns < arrived_ns(ticket);
+            self.held.remove(ticket);
             self.on_request(member, node, (*ticket, request), now);
         }
         self.links.on_input(input, now);

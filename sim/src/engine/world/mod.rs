@@ -50,7 +50,7 @@ use crate::engine::faults::state::Faults;
 use crate::engine::machine::Task;
 use crate::engine::members::hash_queries::HashQueries;
 use crate::engine::members::rejoin::Rejoins;
-use crate::engine::members::{auto_compaction, node_step, snapshots};
+use crate::engine::members::{auto_compaction, links, node_step, slow_disk, snapshots};
 use crate::engine::operator::Operator;
 use crate::engine::recovery::drills::Drill;
 use crate::runtime::initial_members::initial_members;
@@ -76,6 +76,8 @@ pub(crate) use inspection::Reference;
 const EVENTS_MAX: u64 = 3_000_000;
 /// Each request of the open-loop clients raises that limit by this much.
 const EVENTS_PER_REQUEST_MAX: u64 = 300;
+/// So does each second of a measured run, whose length depends on its faults.
+const EVENTS_PER_SECOND_MAX: u64 = 100_000;
 
 /// The complete state of one simulation run.
 pub struct World {
@@ -122,11 +124,15 @@ impl World {
         let machines = ids.zip(1..).map(machine).collect();
         let workload = Workload::new(seed, &options.load);
         let setup = Setup::new(seed, options, members, lease_checkpoints);
+        let mut network = Network::new(seed, setup.options.network);
+        if setup.options.deployment.is_production {
+            network.use_streams(setup.options.election());
+        }
         let cx = Context {
             now_ns: 0,
             queue: EventQueue::default(),
             machines,
-            network: Network::new(seed, setup.options.network),
+            network,
             checks: Checkers::new(&setup),
             recorder: Recorder::new(&setup, verbose),
             setup,
@@ -319,10 +325,14 @@ impl World {
 
     fn events_max(&self) -> u64 {
         let options = &self.cx.setup.options;
-        let requests = options.deployment.request_rate() * (options.safety_ns / 1_000_000_000);
+        let rate = options.deployment.request_rate();
+        let per_second = EVENTS_PER_SECOND_MAX + EVENTS_PER_REQUEST_MAX * rate;
         match self.application {
             Some(_) => u64::MAX,
-            None => EVENTS_MAX + EVENTS_PER_REQUEST_MAX * requests,
+            None if options.is_measured() => {
+                EVENTS_MAX + per_second * (options.safety_ns / 1_000_000_000)
+            }
+            None => EVENTS_MAX,
         }
     }
 
@@ -335,7 +345,7 @@ impl World {
             }
             Event::Boot(member, incarnation) => self.boot(member, incarnation)?,
             Event::Application(event) => self.on_application_event(*event)?,
-            Event::Traffic(event) => self.on_traffic_event(*event)?,
+            Event::Traffic(event) => self.traffic.on_event(&mut self.cx, *event),
             Event::ClientStarts(client, after) => self.start_client_operation(client, after),
             Event::RequestArrives(client, operation) => {
                 self.on_request_arrival(client, operation)?
@@ -359,6 +369,7 @@ impl World {
                 self.majority.check(&mut self.cx)?
             }
             Event::PollLinks => node_step::poll_links(&mut self.cx),
+            Event::PollStreams => links::poll_streams(&mut self.cx),
             Event::Reconfigure => self.reconfigure()?,
             Event::OperatorStep => self.run_operator()?,
             Event::HashQuery(step) => self.step_hash_query(*step)?,
@@ -386,6 +397,11 @@ impl World {
         };
         match event {
             ProcessEvent::Task(task) => self.run_task(member, task),
+            ProcessEvent::SlowTask(task) => {
+                slow_disk::poll(&mut self.cx, member, task);
+                Ok(())
+            }
+            ProcessEvent::Traffic(event) => self.on_server_event(member, *event),
             ProcessEvent::ReadWatchStream(watcher) => self.read_watch_stream(member, watcher),
             ProcessEvent::HashQuery(step) => self.step_hash_query(*step),
             ProcessEvent::Backup(download) => {

@@ -39,8 +39,6 @@ pub(crate) struct Recorder {
     /// The timestamp for new events.
     now_ns: u64,
     pub(crate) availability: Availability,
-    /// Whether `availability` covers the closed-loop clients. Open-loop requests replace them.
-    measures_closed_loop: bool,
     /// The term of the first leader, unless a fault preceded its election.
     pub(crate) first_term: u64,
     /// Whether the cluster has yet to elect its first leader.
@@ -85,8 +83,7 @@ impl Recorder {
         Self {
             trace: Trace::new(verbose),
             now_ns: 0,
-            availability: Availability::default(),
-            measures_closed_loop: setup.options.deployment.request_rate() == 0,
+            availability: Availability::new(&setup.options),
             first_term: 1,
             is_bootstrapping: true,
         }
@@ -274,6 +271,13 @@ impl Recorder {
         });
     }
 
+    /// Records the name of the member's region.
+    pub(crate) fn region(&self, member: MemberId, name: &str) {
+        self.record(|record| {
+            record.regions.insert(member, name.to_owned());
+        });
+    }
+
     /// Records that the member's process has exited.
     pub(crate) fn exit(&self, member: MemberId) {
         self.record(|record| record.histories.members.set(record.now(), member, None));
@@ -285,9 +289,9 @@ impl Recorder {
             Call::Propose(request) => Some(crate::engine::clients::requests::cost_bytes(request)),
             _ => None,
         };
-        if self.measures_closed_loop {
+        if let Some(group) = self.availability.load {
             self.availability
-                .on_request(self.now_ns, id.client as u64, bytes);
+                .on_request(self.now_ns, group, id.client as u64, bytes);
         }
         self.call_start(id, member, call);
     }
@@ -365,14 +369,16 @@ impl Recorder {
             FailedPrecondition => matches!(it, NotCapable | NotLeader | NotSupportedForLearner),
             _ => true,
         });
-        self.availability.lacks_space |= error == Some(&RequestError::NoSpace);
+        if error == Some(&RequestError::NoSpace) {
+            self.availability.on_no_space();
+        }
         self.measure_result(client, has_failed);
     }
 
     fn measure_result(&mut self, client: usize, has_failed: bool) {
-        if self.measures_closed_loop {
+        if let Some(group) = self.availability.load {
             self.availability
-                .on_result(self.now_ns, client as u64, has_failed);
+                .on_result(self.now_ns, group, client as u64, has_failed);
         }
     }
 

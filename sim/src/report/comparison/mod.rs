@@ -1,9 +1,10 @@
-//! The comparison table of a run, with a row for each scenario and variant. It is written as text,
-//! JSON, Markdown and an HTML page with charts.
+//! The comparison table of a run, with a line for each scenario, variant and group of clients. It is
+//! written as text, JSON, Markdown and an HTML page with charts.
 
 mod figures;
 mod html;
 
+use std::borrow::Cow;
 use std::path::Path;
 use std::time::Duration;
 
@@ -12,13 +13,14 @@ use quorate_sim_search::output::{printable, write_file};
 use serde_json::Value;
 
 use crate::scenario::Scenario;
-pub use figures::Figures;
+pub use figures::{Figures, GroupFigures};
 
 /// The name of the files, without their extensions.
 const FILE_STEM: &str = "comparison";
 
-const HEADINGS: [&str; 10] = [
+const HEADINGS: [&str; 11] = [
     "Scenario",
+    "Traffic",
     "Runs",
     "Median outage",
     "Worst outage",
@@ -30,11 +32,12 @@ const HEADINGS: [&str; 10] = [
     "Result",
 ];
 
-/// The cells of one row, in the order of `HEADINGS`.
+/// The cells of one line, in the order of `HEADINGS`.
 type Cells = [String; HEADINGS.len()];
 
-const LEGEND: &str = "Outage: the longest time in a run without a successful write. \
-    p50, p99: latency of successful requests. Elections: mean per run.";
+const LEGEND: &str = "Outage: the longest time in a run in which no request of that traffic succeeded. \
+    Failed requests: mean per run, and share during the faults and the 10 s after each. \
+    p50, p99: latency of successful requests in that time. Elections: mean per run.";
 
 /// The figures of one scenario or variant.
 #[derive(Clone, Debug)]
@@ -76,8 +79,19 @@ impl Row {
         printable(&title)
     }
 
-    fn cells(&self) -> Cells {
-        let figures = &self.figures;
+    /// Returns the figures of each group, or empty ones if no run has finished.
+    fn groups(&self) -> Cow<'_, [GroupFigures]> {
+        match self.figures.groups.is_empty() {
+            true => Cow::Owned(vec![GroupFigures::default()]),
+            false => Cow::Borrowed(&self.figures.groups),
+        }
+    }
+
+    fn lines(&self) -> Vec<Cells> {
+        self.groups().iter().map(|it| self.cells(it)).collect()
+    }
+
+    fn cells(&self, figures: &GroupFigures) -> Cells {
         let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
         let time =
             |pair: Option<[Duration; 2]>, index: usize| or_dash(pair.map(|it| duration(it[index])));
@@ -85,10 +99,16 @@ impl Row {
         let at_least = |is_open: bool| if is_open { ">" } else { "" };
         [
             self.title(),
+            figures.label().to_owned(),
             figures.runs.to_string(),
             at_least(2 * figures.unfinished > figures.runs).to_owned() + &time(figures.outage(), 0),
             at_least(figures.unfinished > 0).to_owned() + &time(figures.outage(), 1),
-            or_dash(figures.failed_share().map(percent)),
+            or_dash(
+                figures
+                    .failed_per_run()
+                    .zip(figures.failed_share())
+                    .map(failures),
+            ),
             time(figures.latency(), 0),
             time(figures.latency(), 1),
             or_dash(figures.elections_per_run().map(|it| format!("{it:.1}"))),
@@ -97,8 +117,12 @@ impl Row {
         ]
     }
 
-    fn to_json(&self) -> Value {
-        let mut object = self.figures.to_json();
+    fn objects(&self) -> Vec<Value> {
+        self.groups().iter().map(|it| self.object(it)).collect()
+    }
+
+    fn object(&self, figures: &GroupFigures) -> Value {
+        let mut object = figures.to_json();
         object["name"] = self.name.clone().into();
         object["scenario"] = self.scenario.clone().into();
         object["variant"] = self.variant.clone().into();
@@ -110,14 +134,14 @@ impl Row {
 
 /// Formats the table for a terminal.
 pub fn text(rows: &[Row]) -> String {
-    let cells = Vec::from_iter(rows.iter().map(Row::cells));
+    let cells = Vec::from_iter(rows.iter().flat_map(Row::lines));
     table(&cells).text() + LEGEND
 }
 
 /// Writes the table into `directory` in each file format. Returns a line that names the files.
 pub fn write(directory: &Path, rows: &[Row]) -> Result<String, String> {
     let path = |extension: &str| directory.join(FILE_STEM).with_extension(extension);
-    let json = Value::from_iter(rows.iter().map(Row::to_json));
+    let json = Value::from_iter(rows.iter().flat_map(Row::objects));
     write_file(&path("json"), &format!("{json:#}\n"))?;
     write_file(&path("md"), &markdown(rows))?;
     write_file(&path("html"), &html::page(rows))?;
@@ -135,15 +159,16 @@ fn markdown(rows: &[Row]) -> String {
                 .flat_map(|it| special(it).into_iter().chain([it])),
         )
     };
-    let cells = Vec::from_iter(rows.iter().map(|row| row.cells().each_ref().map(escape)));
+    let lines = rows.iter().flat_map(Row::lines);
+    let cells = Vec::from_iter(lines.map(|cells| cells.each_ref().map(escape)));
     format!("{}\n{LEGEND}\n", table(&cells).markdown())
 }
 
-/// Aligns the first and the last column on the left, and the numbers between them on the right.
+/// Aligns the columns of text on the left, and the numbers between them on the right.
 fn table(rows: &[Cells]) -> Table<'_, Cells> {
     let mut table = Table::new(rows);
     for (index, heading) in HEADINGS.into_iter().enumerate() {
-        table = match index == 0 || index == HEADINGS.len() - 1 {
+        table = match index < 2 || index == HEADINGS.len() - 1 {
             true => table.left(heading, |cells| &cells[index]),
             false => table.right(heading, |cells| &cells[index]),
         };
@@ -152,7 +177,7 @@ fn table(rows: &[Cells]) -> Table<'_, Cells> {
 }
 
 /// Formats a duration with three significant digits.
-fn duration(duration: Duration) -> String {
+pub fn duration(duration: Duration) -> String {
     let (number, unit) = match duration.as_secs_f64() {
         seconds @ 1.0.. => (seconds, "s"),
         seconds => (seconds * 1000.0, "ms"),
@@ -165,7 +190,16 @@ fn duration(duration: Duration) -> String {
     format!("{number:.decimals$} {unit}")
 }
 
-fn percent(share: f64) -> String {
+fn failures((per_run, share): (f64, f64)) -> String {
+    match per_run {
+        0.0 => "0".to_owned(),
+        ..10.0 => format!("{per_run:.1} ({})", percent(share)),
+        _ => format!("{per_run:.0} ({})", percent(share)),
+    }
+}
+
+/// Formats a share so that only zero reads as "0%".
+pub fn percent(share: f64) -> String {
     match 100.0 * share {
         0.0 => "0%".to_owned(),
         ..0.05 => "<0.1%".to_owned(),
@@ -180,24 +214,36 @@ mod tests {
 
     fn row(name: &str) -> Row {
         let text = format!("format = 1\nname = '{name}'\nload = [{{ kind = 'put' }}]");
-        let mut seen = Availability::default();
-        seen.on_request(0, 1, Some(1));
-        seen.on_result(2_000_000, 1, false);
-        seen.on_request(3_000_000, 2, Some(1));
-        seen.on_result(4_000_000, 2, true);
+        let scenario = Scenario::parse("x.toml", &text).unwrap();
+        let mut seen = Availability::new(&scenario.sample(0).options);
+        seen.on_fault_start(0, 0, name.to_owned());
+        seen.on_request(0, 0, 1, Some(1));
+        seen.on_result(2_000_000, 0, 1, false);
+        seen.on_request(3_000_000, 0, 2, Some(1));
+        seen.on_result(4_000_000, 0, 2, true);
         seen.close(1_503_000_000, 2);
         Row {
             figures: Figures::of(&seen),
-            ..Row::new(&Scenario::parse("x.toml", &text).unwrap())
+            ..Row::new(&scenario)
         }
     }
 
     #[test]
     fn an_unfinished_outage_is_shown_as_a_lower_bound() {
         let expected = [
-            "a", "1", ">1.50 s", ">1.50 s", "50.0%", "2.00 ms", "2.00 ms", "2.0", "-", "",
+            "a",
+            "load",
+            "1",
+            ">1.50 s",
+            ">1.50 s",
+            "1.0 (50.0%)",
+            "2.00 ms",
+            "2.00 ms",
+            "2.0",
+            "-",
+            "",
         ];
-        assert_eq!(row("a").cells(), expected);
+        assert_eq!(row("a").lines(), [expected]);
     }
 
     #[test]
@@ -210,7 +256,7 @@ mod tests {
     #[test]
     fn figures_survive_encoding() {
         let figures = row("a").figures;
-        let text = figures.encode().to_string();
-        assert_eq!(Figures::decode(text.parse().unwrap()), Some(figures));
+        let text = serde_json::to_string(&figures).unwrap();
+        assert_eq!(serde_json::from_str::<Figures>(&text).unwrap(), figures);
     }
 }

@@ -20,7 +20,7 @@ use crate::runtime::record::path::PathSubject;
 use crate::runtime::record::summary::truncate;
 use crate::runtime::record::{EventIndex, EventLocation, Record, record};
 use crate::scenario::Scenario;
-use crate::scenario::bounds::Bounds;
+use crate::scenario::bounds::AllBounds;
 
 /// The debugger's command reference. It fits on one screen.
 pub const HELP: &str = "\
@@ -57,7 +57,7 @@ struct RecordedRun {
 /// choice.
 pub struct Session {
     case: Case,
-    bounds: Bounds,
+    bounds: AllBounds,
     runs: Vec<RecordedRun>,
     /// Index in `runs` of the run being inspected.
     current: usize,
@@ -66,7 +66,7 @@ pub struct Session {
 impl Session {
     /// Runs and records `case`, and positions the session at the last event.
     pub fn start(case: Case) -> Self {
-        Self::start_with(case, Bounds::default())
+        Self::start_with(case, AllBounds::default())
     }
 
     /// Like [`Self::start`], for a seed of `scenario`, whose bounds also apply. If the seed
@@ -75,7 +75,7 @@ impl Session {
         Self::start_with(scenario.sample(seed), scenario.bounds.clone())
     }
 
-    fn start_with(case: Case, bounds: Bounds) -> Self {
+    fn start_with(case: Case, bounds: AllBounds) -> Self {
         let mut session = Self {
             case,
             bounds,

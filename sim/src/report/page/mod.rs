@@ -16,6 +16,7 @@ use serde_json::json;
 
 use crate::engine::run::Failure;
 use crate::report::evidence::Evidence;
+use crate::report::timeline;
 use crate::runtime::record::Record;
 use crate::search::cause::{Headline, Origin, list_faults};
 
@@ -200,12 +201,15 @@ fn render(
     });
     // Escape `<`, so that the data cannot close its `<script>` element.
     let data = data.to_string().replace('<', "\\u003c");
+    let charts = String::from_iter(report.record.timelines.iter().map(timeline::figure));
+    let chart_style = timeline::STYLE;
     format!(
         "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
          <meta http-equiv=\"Content-Security-Policy\" content=\"{CONTENT_SECURITY_POLICY}\">\n\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
-         <title>Quorate simulation report</title>\n<style>\n{BASE_STYLE}\n{STYLE}</style>\n</head>\n<body>\n\
+         <title>Quorate simulation report</title>\n<style>\n{BASE_STYLE}\n{STYLE}\n{chart_style}</style>\n</head>\n<body>\n\
          <noscript>This report needs JavaScript. It is self-contained and loads nothing from the network.</noscript>\n\
+         {charts}\
          <script type=\"application/json\" id=\"data\">{data}</script>\n<script>\n{SCRIPT}</script>\n</body>\n</html>\n"
     )
 }

@@ -18,7 +18,10 @@
 //! - It waits for bandwidth, and then travels for the link's latency.
 //! - It is dropped if the link was cut or the connection was reset in the meantime. With
 //!   [`NetworkOptions::hold`], a cut link instead buffers the message until the link heals.
+//!
+//! The production base replaces these stages with `streams`, which behave as TCP does.
 
+mod streams;
 #[cfg(test)]
 mod tests;
 
@@ -31,6 +34,10 @@ use quorate_core::primitives::types::MemberId;
 use quorate_proto::raftpb::{Message, MessageType};
 
 use crate::runtime::random::{Purpose, Stream};
+use crate::runtime::tcp::Path;
+use streams::Streams;
+
+const APPEND_LANE: u8 = 1;
 
 /// The limit on a message's delay on a link with limited bandwidth. The limit applies separately to
 /// queueing and to transmission. A message that would queue for longer is rejected, and a longer
@@ -70,6 +77,19 @@ pub enum LinkFault {
     Lossy(u32),
     /// Bandwidth is limited to this many bytes per second.
     Narrow(u64),
+}
+
+/// The state of a machine, as the other end of a connection sees it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Host {
+    #[default]
+    Running,
+    /// The kernel accepts connections and data, but the process does not respond.
+    Paused,
+    /// The kernel refuses connections.
+    Exited,
+    /// The machine has no power, and drops every packet.
+    Off,
 }
 
 /// A message in flight.
@@ -174,6 +194,8 @@ pub struct Network {
     latency_ns: Option<(u64, u64)>,
     links: BTreeMap<(MemberId, MemberId), Link>,
     counts: NetworkCounts,
+    hosts: BTreeMap<MemberId, Host>,
+    streams: Option<Streams>,
 }
 
 #[derive(Debug)]
@@ -213,6 +235,8 @@ impl Network {
             latency_ns: None,
             links: BTreeMap::new(),
             counts: NetworkCounts::default(),
+            hosts: BTreeMap::new(),
+            streams: None,
         }
     }
 
@@ -258,11 +282,14 @@ impl Network {
     /// There is none if the message is dropped or held back by a partition, and there are two if it
     /// is duplicated.
     pub fn send(&mut self, now_ns: u64, from: MemberId, to: MemberId, message: &Message) -> Sent {
+        if self.streams.is_some() && message.kind() != Ok(MessageType::MsgSnap) {
+            return self.send_on_stream(now_ns, (from, to), message);
+        }
         let (options, latency_ns) = (self.options, self.latency_ns);
         let (link, counts) = self.link(from, to);
         counts.sent += 1;
         link.sent += 1;
-        let lane = u8::from(message.r#type == MessageType::MsgApp as i32);
+        let lane = lane_of(message);
         let in_flight = &mut link.in_flight[usize::from(lane)];
         if link.stream.chance(options.loss_ppm) {
             counts.lost += 1;
@@ -340,6 +367,8 @@ impl Network {
     /// message is then lost, with one exception: if [`NetworkOptions::hold`] is set, a cut link
     /// keeps the message and delivers it after the link heals.
     pub fn arrive(&mut self, delivery: Delivery) -> Option<Message> {
+        // A stream has decided the fate of its message when it sent it.
+        let is_on_stream = self.streams.is_some() && delivery.lane.is_none();
         let options = self.options;
         let (link, counts) = self.link(delivery.from, delivery.to);
         if delivery.connection != link.connection {
@@ -354,7 +383,7 @@ impl Network {
         if let Some(lane) = delivery.lane {
             link.in_flight[usize::from(lane)] -= 1;
         }
-        if link.is_cut {
+        if link.is_cut && !is_on_stream {
             counts.cut += 1;
             return None;
         }
@@ -397,7 +426,60 @@ impl Network {
             link.last_arrival_ns = [0; 2];
             link.held.clear();
         }
+        if let Some(streams) = &mut self.streams {
+            streams.reset(|from, to| [(one, other), (other, one)].contains(&(from, to)));
+        }
         lost
+    }
+
+    pub(crate) fn host(&self, member: MemberId) -> Host {
+        self.hosts.get(&member).copied().unwrap_or_default()
+    }
+
+    /// Records that the member's process has started, paused, resumed or ended.
+    pub(crate) fn set_host(&mut self, member: MemberId, host: Host) {
+        let before = self.hosts.insert(member, host);
+        let Some(streams) = &mut self.streams else {
+            return;
+        };
+        match (before, host) {
+            (Some(Host::Paused), Host::Running) => streams.on_resumed(member),
+            (Some(Host::Exited | Host::Off), Host::Running) | (_, Host::Exited) => {
+                streams.reset(|from, to| from == member || to == member)
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the route of a TCP connection between two members.
+    pub(crate) fn path(&self, from: MemberId, to: MemberId) -> Path {
+        let own_ns = self.links.get(&(from, to)).and_then(|it| it.latency_ns);
+        let one_way_ns = own_ns.unwrap_or((self.options.delay_ns, self.options.delay_ns));
+        self.path_with(from, to, one_way_ns, self.options.loss_ppm)
+    }
+
+    /// Returns the route between the clients of a region and a member, given its usual latency.
+    pub(crate) fn client_path(&self, region: usize, to: MemberId, one_way_ns: (u64, u64)) -> Path {
+        self.path_with(clients_of(region), to, one_way_ns, 0)
+    }
+
+    /// Applies the faults between two hosts to a route with this latency and loss.
+    fn path_with(
+        &self,
+        from: MemberId,
+        to: MemberId,
+        one_way_ns: (u64, u64),
+        loss_ppm: u32,
+    ) -> Path {
+        let link = self.links.get(&(from, to));
+        let factor = link.map_or(1, |it| it.delay_factor);
+        let is_off = |member| self.host(member) == Host::Off;
+        Path {
+            is_cut: self.is_cut(from, to) || is_off(from) || is_off(to),
+            is_return_cut: self.is_cut(to, from),
+            loss_ppm: link.map_or(0, |it| it.loss_ppm).max(loss_ppm),
+            one_way_ns: (one_way_ns.0 * factor, one_way_ns.1 * factor),
+        }
     }
 
     /// Returns the condition of a link, for simulating peer traffic other than Raft messages.
@@ -479,6 +561,19 @@ impl Network {
             held: Vec::new(),
         });
         (link, &mut self.counts)
+    }
+}
+
+/// Returns the ID under which the network knows the clients of a region. Member IDs are hashes, so
+/// none is this small.
+pub(crate) fn clients_of(region: usize) -> MemberId {
+    MemberId(1 + region as u64)
+}
+
+fn lane_of(message: &Message) -> u8 {
+    match message.kind() {
+        Ok(MessageType::MsgApp) => APPEND_LANE,
+        _ => 0,
     }
 }
 

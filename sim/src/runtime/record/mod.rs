@@ -32,6 +32,7 @@ use quorate_core::primitives::types::MemberId;
 use quorate_proto::raftpb::MessageType;
 
 use crate::oracle::history::History;
+use crate::runtime::timeline::Timeline;
 use history::Histories;
 use summary::KeyRange;
 
@@ -48,6 +49,10 @@ pub type EventIndex = usize;
 pub struct Record {
     /// Each member's ID and display name, in the order in which the members were added.
     pub members: Vec<(MemberId, String)>,
+    /// The name of each member's region, in a run that has regions.
+    pub regions: BTreeMap<MemberId, String>,
+    /// The latency and the failures over time, for each group of clients in a measured run.
+    pub timelines: Vec<Timeline>,
     /// All events, in chronological order.
     pub events: Vec<Event>,
     /// All Raft messages sent between members.
@@ -393,7 +398,11 @@ impl Record {
     /// unknown.
     pub fn name(&self, member: MemberId) -> String {
         let known = self.members.iter().find(|(id, _)| *id == member);
-        known.map_or_else(|| format!("{:x}", member.0), |(_, name)| name.clone())
+        let name = known.map_or_else(|| format!("{:x}", member.0), |(_, name)| name.clone());
+        match self.regions.get(&member) {
+            Some(region) => format!("{name}@{region}"),
+            None => name,
+        }
     }
 
     /// Returns the display name of an event location, such as `m1` or `client 2`.

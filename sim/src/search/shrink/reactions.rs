@@ -49,6 +49,7 @@ pub(super) fn variant(failing: &Failing, precursors: &[&'static str], number: u6
                 // This selects the member on which the event occurs.
                 target: Target::Any,
                 extent: Extent::Target,
+                hits_clients: false,
                 from: Trigger::after(event, occurrence, FOREVER_NS),
                 until: Trigger::At(stream.between(election_ns / 2, 3 * election_ns)),
                 ..fault.clone()

@@ -21,6 +21,7 @@ fn failing(seed: u64) -> Failing {
             action,
             target: Target::Leader,
             extent: Extent::Target,
+            hits_clients: false,
             from: Trigger::At(100_000_000 * (index + 1)),
             until: Trigger::At(50_000_000),
         });
@@ -138,6 +139,7 @@ fn removing_a_fault_rewrites_targets_that_refer_to_it() {
         action: Action::Crash,
         target,
         extent: Extent::Target,
+        hits_clients: false,
         from: Trigger::At(1),
         until: Trigger::At(1),
     };

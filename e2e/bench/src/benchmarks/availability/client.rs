@@ -9,7 +9,9 @@ use clap::ValueEnum;
 use quorate_net::client::Client;
 use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb as pb;
-use quorate_sim_clients::go::retry::{self, ATTEMPTS_MAX, RECONNECT_DELAY, RETRY_DELAY};
+use quorate_sim::go_client::connection::RECONNECT_DELAY;
+use quorate_sim::go_client::retry::{self, ATTEMPTS_MAX, RETRY_DELAY};
+use quorate_sim_clients::go;
 use quorate_testkit::requests;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::transport::Channel;
@@ -90,7 +92,7 @@ impl Sender {
             if status.source().is_some() {
                 status = Status::unavailable(status.message());
             }
-            if !retry::is_retried(&status, !is_put, members) {
+            if !go::failure(&status).is_retried(!is_put, members) {
                 break;
             }
             if retry::pauses_after(attempt, members) {

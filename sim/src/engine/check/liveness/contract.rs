@@ -10,6 +10,7 @@ use crate::engine::check::show;
 use crate::engine::check::symptoms::Symptom;
 use crate::engine::check::timely::health::CLOCK_RATES;
 use crate::engine::clients::workload::call::{Call, Reply};
+use crate::engine::members::links::hold_interruptions;
 use crate::engine::world::Context;
 use crate::engine::world::machine::PendingRequest;
 use crate::engine::world::setup::{OUTLIER_DELAYS, RETRY_NS, Setup};
@@ -114,6 +115,7 @@ pub(crate) fn sample_conditions(cx: &mut Context) {
     for (condition, scope) in held {
         cx.hold(condition, scope);
     }
+    hold_interruptions(cx);
 }
 
 /// Checks that every outage ends soon after its cause.

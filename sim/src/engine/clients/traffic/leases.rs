@@ -1,97 +1,173 @@
 //! Clients that keep a lease alive, as the Go client's `KeepAlive` does.
 
+use std::time::Duration;
+
 use quorate_core::primitives::error::RequestError;
 use quorate_core::protocol::interface::Response;
 
-use super::client::{Attempt, Lease, Outcome};
-use super::{Context, OpenLoop, TrafficEvent};
+use super::events::{ToServer, TrafficEvent};
+use super::{Context, OpenLoop, nanos, now, schedule};
+use crate::case::deployment::Leases;
 use crate::engine::clients::workload::call::{Call, grant_lease};
-
-const SECOND: u64 = 1_000_000_000;
-
-/// The Go client sends the renewals that are due, and reopens its stream, at this interval.
-pub(super) const TICK_NS: u64 = SECOND / 2;
+use crate::engine::clients::workload::client::ClientResult;
+use crate::go_client::lease::{EXPIRY_INTERVAL, LeaseTimer, SEND_INTERVAL};
+use crate::go_client::retry::Failure;
 
 /// No other workload chooses a lease ID from here on.
 const FIRST_ID: i64 = 7_000_000_000;
 
+/// A lease that has been granted, and is not lost.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Lease {
+    timer: LeaseTimer,
+    channel: Channel,
+}
+
+/// The client's side of its keep-alive stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Channel {
+    /// The stream has failed, and a [`TrafficEvent::OpenStream`] is scheduled.
+    Failed,
+    AwaitsConnection,
+    Open {
+        stream: u64,
+        connection: u64,
+    },
+}
+
 impl OpenLoop {
-    /// Requests the client's lease, or renews it if that is due.
-    pub(super) fn tick_lease(&mut self, cx: &mut Context, index: usize, ttl: u64) {
-        let (client, id) = (&mut self.clients[index], FIRST_ID + index as i64);
-        let (server, call) = match &mut client.lease {
-            Lease::Lost => return,
-            Lease::Wanted if self.started_ns + TICK_NS + ttl * SECOND < cx.now_ns => {
-                return self.lose_lease(cx, index);
-            }
-            Lease::Wanted => (client.balancer.pick(), grant_lease(id, ttl as i64)),
-            Lease::Held { expiry_ns, .. } if *expiry_ns < cx.now_ns => {
-                return self.lose_lease(cx, index);
-            }
-            Lease::Held { due_ns, server, .. } => {
-                let open = server.filter(|it| client.balancer.is_connected_to(*it));
-                *server = open.or_else(|| client.balancer.pick());
-                (server.filter(|_| *due_ns <= cx.now_ns), Call::Renew(id))
-            }
-        };
-        if let Some(server) = server {
-            self.send(cx, index, None, call, server);
-        }
-        Self::schedule(cx, TICK_NS, TrafficEvent::Tick(index));
+    pub(super) fn grant(client: usize, leases: Leases) -> Call {
+        grant_lease(FIRST_ID + client as i64, leases.ttl.as_secs() as i64)
     }
 
-    pub(super) fn on_lease_outcome(
+    pub(super) fn renewal(client: usize) -> Call {
+        Call::Renew(FIRST_ID + client as i64)
+    }
+
+    pub(super) fn on_granted(
         &mut self,
         cx: &mut Context,
-        attempt: &Attempt,
-        outcome: &Outcome,
-        ttl: u64,
+        client: usize,
+        result: Result<(), Option<Failure<'_>>>,
     ) {
-        let (index, now_ns) = (attempt.client, cx.now_ns);
-        let lease = &mut self.clients[index].lease;
-        match (&mut *lease, outcome) {
-            // The response to an earlier attempt may have been lost.
-            (Lease::Wanted, Outcome::Served(_) | Outcome::Rejected(RequestError::LeaseExist)) => {
-                *lease = Lease::Held {
-                    due_ns: now_ns,
-                    expiry_ns: now_ns + ttl * SECOND,
-                    server: None,
-                };
-                cx.recorder
-                    .availability
-                    .on_lease_renewed(now_ns, index as u64);
-            }
-            (Lease::Held { .. }, Outcome::Served(Response::LeaseRenewed { ttl: 0 })) => {
-                self.lose_lease(cx, index);
-            }
-            (
-                Lease::Held {
-                    due_ns, expiry_ns, ..
-                },
-                Outcome::Served(Response::LeaseRenewed { ttl }),
-            ) => {
-                let ttl = *ttl as u64;
-                *due_ns = now_ns + ttl * SECOND / 3;
-                *expiry_ns = now_ns + ttl * SECOND;
-                cx.recorder
-                    .availability
-                    .on_lease_renewed(now_ns, index as u64);
-            }
-            // The member has ended the stream.
-            (Lease::Held { server, .. }, Outcome::Unprocessed) => {
-                server.take_if(|it| *it == attempt.server);
-            }
-            _ => {}
+        // The response to an earlier attempt may have been lost.
+        let exists = |failure: Failure<'_>| failure.is(&RequestError::LeaseExist);
+        if result.is_err_and(|it| !it.is_some_and(exists)) {
+            return self.lose_lease(cx, client);
+        }
+        self.clients[client].lease = Some(Lease {
+            timer: LeaseTimer::new(now(cx)),
+            channel: Channel::Failed,
+        });
+        self.open_stream(cx, client);
+        schedule(
+            cx,
+            nanos(EXPIRY_INTERVAL),
+            TrafficEvent::CheckExpiry(client),
+        );
+    }
+
+    pub(super) fn open_stream(&mut self, cx: &mut Context, index: usize) {
+        let stream = self.next_number();
+        let client = &mut self.clients[index];
+        let Some(lease) = &mut client.lease else {
+            return;
+        };
+        let Some(&connection) = client.rotation.pick() else {
+            lease.channel = Channel::AwaitsConnection;
+            return;
+        };
+        lease.channel = Channel::Open { stream, connection };
+        self.connections
+            .get_mut(&connection)
+            .expect("it is ready")
+            .stream = Some(stream);
+        self.send_to_server(cx, connection, ToServer::OpenStream(stream), 0);
+        self.send_renewal(cx, index, stream);
+    }
+
+    /// Opens the client's stream, if that has waited for a connection.
+    pub(super) fn resume_stream(&mut self, cx: &mut Context, client: usize) {
+        let lease = self.clients[client].lease;
+        if lease.is_some_and(|it| it.channel == Channel::AwaitsConnection) {
+            self.open_stream(cx, client);
+        }
+    }
+
+    pub(super) fn send_renewal(&mut self, cx: &mut Context, client: usize, stream: u64) {
+        let Some((lease, connection)) = self.lease_on(client, stream) else {
+            return;
+        };
+        if lease.timer.is_due(now(cx)) {
+            let renewal = self.next_number();
+            let id = self.operation_id(client, renewal);
+            let member = self.connections[&connection].server.member;
+            cx.recorder.call_start(id, member, &Self::renewal(client));
+            self.send_to_server(cx, connection, ToServer::Renew { stream, renewal }, 0);
+        }
+        let next = TrafficEvent::SendRenewal { client, stream };
+        schedule(cx, nanos(SEND_INTERVAL), next);
+    }
+
+    pub(super) fn on_renewed(
+        &mut self,
+        cx: &mut Context,
+        client: usize,
+        (stream, renewal): (u64, u64),
+        ttl: i64,
+    ) {
+        let result = ClientResult::Response(&Response::LeaseRenewed { ttl });
+        cx.recorder
+            .call_end(self.operation_id(client, renewal), &result);
+        let Some((lease, _)) = self.lease_on(client, stream) else {
+            return;
+        };
+        if ttl <= 0 {
+            return self.lose_lease(cx, client);
+        }
+        lease
+            .timer
+            .on_renewed(now(cx), Duration::from_secs(ttl as u64));
+        let availability = &mut cx.recorder.availability;
+        availability.on_lease_renewed(cx.now_ns, self.clients[client].table, client as u64);
+    }
+
+    pub(super) fn on_stream_end(&mut self, cx: &mut Context, client: usize, stream: u64) {
+        let Some((lease, connection)) = self.lease_on(client, stream) else {
+            return;
+        };
+        lease.channel = Channel::Failed;
+        if let Some(connection) = self.connections.get_mut(&connection) {
+            connection.stream = None;
+        }
+        schedule(cx, nanos(SEND_INTERVAL), TrafficEvent::OpenStream(client));
+    }
+
+    pub(super) fn check_expiry(&mut self, cx: &mut Context, client: usize) {
+        match self.clients[client].lease {
+            Some(lease) if lease.timer.has_expired(now(cx)) => self.lose_lease(cx, client),
+            Some(_) => schedule(
+                cx,
+                nanos(EXPIRY_INTERVAL),
+                TrafficEvent::CheckExpiry(client),
+            ),
+            None => {}
+        }
+    }
+
+    /// Returns the client's lease and its connection, if `wanted` is still its stream.
+    fn lease_on(&mut self, client: usize, wanted: u64) -> Option<(&mut Lease, u64)> {
+        let lease = self.clients[client].lease.as_mut()?;
+        match lease.channel {
+            Channel::Open { stream, connection } if stream == wanted => Some((lease, connection)),
+            _ => None,
         }
     }
 
     fn lose_lease(&mut self, cx: &mut Context, index: usize) {
-        self.clients[index].lease = Lease::Lost;
-        // Renewals stop with the workload.
-        if cx.is_injecting_faults {
-            cx.recorder
-                .availability
-                .on_lease_lost(cx.now_ns, index as u64);
-        }
+        let client = &mut self.clients[index];
+        client.lease = None;
+        let availability = &mut cx.recorder.availability;
+        availability.on_lease_lost(cx.now_ns, client.table, index as u64);
     }
 }

@@ -2,6 +2,7 @@
 (() => {
   // ../../../../../cli/ctl/src/console/page/src/bytes.ts
   var decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+  var lenientDecoder = new TextDecoder();
   var encoder = new TextEncoder();
   var UNSEEN = "\\0-\\x08\\x0b-\\x1f\\x7f-\\x9f\\u00ad\\u061c\\u115f\\u1160\\u17b4\\u17b5\\u180e\\u200b-\\u200f\\u2028-\\u202e\\u2060-\\u206f\\u3164\\ufe00-\\ufe0f\\ufeff\\uffa0\\ufff0-\\uffff";
   var HIDDEN = new RegExp(`([${UNSEEN}])`);
@@ -32,17 +33,18 @@
   }
   function apply(element, properties) {
     for (const [name, value] of Object.entries(properties)) {
-      if (typeof value === "function") element.addEventListener(name.slice(2), value);
+      if (typeof value === "function") Reflect.set(element, name, value);
       else if (value === true) element.setAttribute(name, "");
       else if (value !== void 0 && value !== false) element.setAttribute(name, String(value));
     }
   }
+  function nodesOf(child) {
+    if (Array.isArray(child)) return child.flatMap(nodesOf);
+    if (child instanceof Node) return [child];
+    return child || child === 0 ? [new Text(String(child))] : [];
+  }
   function add(parent, children) {
-    for (const child of children) {
-      if (Array.isArray(child)) add(parent, child);
-      else if (child instanceof Node) parent.append(child);
-      else if (child !== false && child !== null && child !== void 0) parent.append(String(child));
-    }
+    for (const node of nodesOf(children)) parent.append(node);
   }
   function fill(parent, ...children) {
     parent.replaceChildren();
@@ -1079,12 +1081,14 @@
     action();
   });
   var plan = data.schedule.split("\n").map((line) => h("div", {}, quoted(line)));
+  var charts = [...document.querySelectorAll(".timeline")];
   fill(
     document.body,
     header(),
     h(
       "main",
       {},
+      charts.length > 0 && h("section", { "aria-label": "Clients" }, h("h2", {}, "What the clients saw"), charts),
       h("section", { "aria-label": "Overview" }, h("h2", {}, "Overview"), overview.element),
       h(
         "div",

@@ -310,6 +310,7 @@ impl Majority {
             && !machine.process().has_damaged_value()
             && !cx.checks.corruption.is_altered(member)
             && cx.network.is_linked(member, leader)
+            && !cx.network.is_interrupted(member, leader)
     }
 
     /// Drops the voters that a fault has reached. Call this after every change to the faults.

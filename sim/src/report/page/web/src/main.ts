@@ -327,12 +327,14 @@ document.addEventListener("keydown", (event) => {
 });
 
 const plan = data.schedule.split("\n").map((line) => h("div", {}, quoted(line)));
+const charts = [...document.querySelectorAll<HTMLElement>(".timeline")];
 fill(
   document.body,
   header(),
   h(
     "main",
     {},
+    charts.length > 0 && h("section", { "aria-label": "Clients" }, h("h2", {}, "What the clients saw"), charts),
     h("section", { "aria-label": "Overview" }, h("h2", {}, "Overview"), overview.element),
     h(
       "div",

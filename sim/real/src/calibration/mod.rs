@@ -1,0 +1,165 @@
+//! `calibrate`: runs every fault of the production base in the simulator and on real processes with
+//! etcd's Go client, and compares what the clients saw.
+
+mod cases;
+mod table;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use quorate_sim::engine::run::{catch_panics, run_at_most};
+use quorate_sim::report::comparison::Figures;
+use quorate_sim::scenario::Scenario;
+use quorate_sim_real::server::Server;
+
+use self::table::{Agreement, Line};
+use crate::child::{SingleRun, run_all};
+use crate::cli::check_namespaces;
+
+/// The file in a real run's directory that holds its figures.
+const FIGURES_FILE: &str = "figures.json";
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Calibrate {
+    /// Run only the cases whose titles contain one of these texts.
+    #[arg(value_name = "TEXT")]
+    filters: Vec<String>,
+    /// Server binary. Use an optimized build.
+    #[arg(long, value_name = "PATH")]
+    binary: PathBuf,
+    /// A build of e2e/bench/go-client.
+    #[arg(long, value_name = "PATH")]
+    go_client: PathBuf,
+    /// Real runs of each case.
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
+    runs: u64,
+    /// Simulated runs of each case.
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..))]
+    seeds: u64,
+    /// Number of parallel real runs. Each takes about a quarter of a core, and overload distorts them.
+    #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=64))]
+    jobs: u64,
+    /// Keep the real runs that the directory already has, for example after a change to the model.
+    #[arg(long)]
+    resume: bool,
+    /// Directory for the scenarios, their reports and calibration.md.
+    #[arg(long, value_name = "DIR", default_value = "quorate-sim/calibration")]
+    out: PathBuf,
+}
+
+impl Calibrate {
+    /// Returns whether all runs have passed, and no figure differs by more than chance explains.
+    pub(crate) fn run(&self) -> Result<bool, String> {
+        let server = Server::new(&self.binary, &[])?;
+        check_namespaces()?;
+        let mut cases = cases::all();
+        if !self.filters.is_empty() {
+            cases.retain(|case| self.filters.iter().any(|it| case.title.contains(it)));
+        }
+        if cases.is_empty() {
+            return Err(format!("no case has a title with {:?}", self.filters));
+        }
+        let mut scenarios = Vec::new();
+        for case in &cases {
+            let (file, text) = (self.out.join(case.name() + ".toml"), case.scenario());
+            write(&file, &text)?;
+            scenarios.push(
+                Scenario::parse(&file.to_string_lossy(), &text).map_err(|it| it.to_string())?,
+            );
+        }
+        let mut has_passed = self.run_real(&scenarios, &server)?;
+        catch_panics();
+        let mut lines = Vec::new();
+        for (case, scenario) in cases.into_iter().zip(&scenarios) {
+            let directories = (0..self.runs).map(|seed| self.directory(scenario, seed));
+            let real = Vec::from_iter(directories.filter_map(|it| read_figures(&it)));
+            let simulated =
+                simulate(scenario, self.seeds).inspect_err(|error| eprintln!("{error}"));
+            match simulated {
+                Ok(simulated) if !real.is_empty() => lines.push(Line {
+                    title: case.title,
+                    simulated,
+                    real,
+                }),
+                _ => has_passed = false,
+            }
+        }
+        let text = table::markdown(&lines);
+        write(&self.out.join("calibration.md"), &text)?;
+        print!("{text}");
+        let mut cells = lines.iter().flat_map(Line::cells);
+        Ok(has_passed
+            && cells.all(|(_, it)| matches!(it, Agreement::Close | Agreement::WithinSpread)))
+    }
+
+    /// Stores the figures of each run that passes, and returns whether all do.
+    fn run_real(&self, scenarios: &[Scenario], server: &Server) -> Result<bool, String> {
+        let mut runs = Vec::new();
+        for (seed, scenario) in
+            (0..self.runs).flat_map(|seed| scenarios.iter().map(move |it| (seed, it)))
+        {
+            let out = self.directory(scenario, seed);
+            if self.resume && read_figures(&out).is_some() {
+                continue;
+            }
+            // A failed run must not leave the figures of an earlier one.
+            write(&out.join(FIGURES_FILE), "")?;
+            runs.push(SingleRun {
+                scenario: scenario.file.clone(),
+                seed,
+                binary: server.binary.clone(),
+                out,
+                cut: None,
+                upgrade_from: None,
+                go_client: Some(self.go_client.clone()),
+            });
+        }
+        let results = run_all(&runs, self.jobs, |index, report| {
+            let (name, total) = (runs[index].out.display(), runs.len());
+            let verdict = report["message"].as_str().unwrap_or("passed");
+            eprintln!("{}/{total} {name}: {verdict}", index + 1);
+        });
+        let mut has_passed = true;
+        for (run, result) in runs.iter().zip(results) {
+            match result
+                .figures
+                .filter(|_| result.report["verdict"] == "pass")
+            {
+                Some(figures) => write(
+                    &run.out.join(FIGURES_FILE),
+                    &serde_json::json!(figures).to_string(),
+                )?,
+                None => has_passed = false,
+            }
+        }
+        Ok(has_passed)
+    }
+
+    fn directory(&self, scenario: &Scenario, seed: u64) -> PathBuf {
+        self.out.join(format!("{}-{seed}", scenario.name))
+    }
+}
+
+fn simulate(scenario: &Scenario, seeds: u64) -> Result<Vec<Figures>, String> {
+    let run = |seed: u64| {
+        let report = run_at_most(scenario.sample(seed), false, u64::MAX);
+        match report.failure {
+            Some(it) => Err(format!(
+                "{}, seed {seed}, in simulation: {}",
+                scenario.file, it.message
+            )),
+            None => Ok(Figures::of(&report.availability)),
+        }
+    };
+    (0..seeds).map(run).collect()
+}
+
+fn read_figures(directory: &Path) -> Option<Figures> {
+    serde_json::from_slice(&fs::read(directory.join(FIGURES_FILE)).ok()?).ok()
+}
+
+fn write(file: &Path, text: &str) -> Result<(), String> {
+    let created = fs::create_dir_all(file.parent().expect("it is in the output directory"));
+    let written = created.and_then(|()| fs::write(file, text));
+    written.map_err(|error| format!("{}: {error}", file.display()))
+}
