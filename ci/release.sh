@@ -26,7 +26,7 @@ while [ $# -gt 0 ]; do
     shift 2
 done
 
-programs=(quorate quoratectl quorateutl quorate-sim quorate-sim-chaos)
+programs=(quorate quoratectl quorateutl quorate-sim quorate-sim-chaos quorate-sim-real)
 version=$(cargo pkgid --package quorate-release | sed 's/.*[#@]//')
 revision=$(git rev-parse HEAD 2>/dev/null || echo unknown)
 # The time of everything that is packed, so that two runs make the same files.
@@ -109,6 +109,7 @@ else
             quorateutl) folder=cli/utl ;;
             quorate-sim) folder=sim ;;
             quorate-sim-chaos) folder=e2e/chaos ;;
+            quorate-sim-real) folder=sim/real ;;
         esac
         mv "$folder/release-crates.json" "$output/$program.cdx.json"
         release crates "$stage/$program" "$output/$program.cdx.json"

@@ -203,6 +203,7 @@ same from archive
 end
 /tmp/archive/quorate-sim chaos --seed 0 --faults none -- /tmp/archive/quoratectl put from chaos
 (cd /tmp/archive && ./quorate-sim list >/tmp/log 2>&1) || fail "quorate-sim cannot list the archive's scenarios"
+/tmp/archive/quorate-sim-real --version >/dev/null || fail "the archive cannot run scenarios with --real"
 
 echo "== image"
 mkdir /tmp/image

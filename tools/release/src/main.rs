@@ -46,7 +46,7 @@ enum Command {
 /// Writes an OCI image archive with the same paths, ports and command as etcd's image
 #[derive(Debug, Args)]
 struct Image {
-    /// Directory that contains quorate, quoratectl, quorateutl, quorate-sim and quorate-sim-chaos
+    /// Directory that contains quorate, quoratectl, quorateutl, and quorate-sim with its helpers
     #[arg(long, value_name = "DIR")]
     binaries: PathBuf,
     /// Path of the tar archive to write
@@ -67,12 +67,13 @@ struct Image {
 }
 
 /// Each binary's name, and the name of the etcd binary that it replaces.
-const BINARIES: [(&str, Option<&str>); 5] = [
+const BINARIES: [(&str, Option<&str>); 6] = [
     ("quorate", Some("etcd")),
     ("quoratectl", Some("etcdctl")),
     ("quorateutl", Some("etcdutl")),
     ("quorate-sim", None),
     ("quorate-sim-chaos", None),
+    ("quorate-sim-real", None),
 ];
 
 fn main() -> ExitCode {

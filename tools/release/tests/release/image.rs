@@ -39,6 +39,7 @@ fn binaries_directory() -> tempfile::TempDir {
         "quorateutl",
         "quorate-sim",
         "quorate-sim-chaos",
+        "quorate-sim-real",
     ] {
         fs::copy(SAMPLE_BINARY, directory.path().join(name)).unwrap();
     }
@@ -121,7 +122,7 @@ fn container_has_the_paths_ports_and_command_of_etcd() {
         let link = format!("-> usr/local/bin/{etcd_name}").into_bytes();
         assert_eq!(rootfs[&format!("usr/local/bin/{quorate_name}")], link);
     }
-    for name in ["quorate-sim", "quorate-sim-chaos"] {
+    for name in ["quorate-sim", "quorate-sim-chaos", "quorate-sim-real"] {
         assert!(rootfs[&format!("usr/local/bin/{name}")] == binary);
     }
     for path in ["tmp/", "var/etcd/", "var/lib/etcd/", "etc/passwd"] {
