@@ -51,6 +51,16 @@ pub(crate) struct ChildResult {
     pub(crate) figures: Option<Figures>,
 }
 
+/// Fails if no child could create its network.
+pub(crate) fn check_namespaces() -> Result<(), String> {
+    network::check().map_err(|error| {
+        format!(
+            "cannot create the network namespaces that real processes need; run as root or enable \
+             unprivileged user namespaces: {error}"
+        )
+    })
+}
+
 /// Executes `runs`, `jobs` at a time. `on_finish` gets the index and the report of each.
 pub(crate) fn run_all(
     runs: &[SingleRun],

@@ -14,13 +14,12 @@ use clap::{Parser, Subcommand};
 use quorate_sim::engine::run::{catch_panics, missed_bound, run_at_most};
 use quorate_sim::report::comparison::Figures;
 use quorate_sim::scenario::coverage::FaultCoverage;
-use quorate_sim_real::network;
 use quorate_sim_real::server::Server;
 use quorate_sim_real::world::{check_upgrade, omissions};
 use serde_json::{Value, json};
 
 use crate::calibration::Calibrate;
-use crate::child::{ChildResult, SingleRun, checks_bounds, run_all};
+use crate::child::{ChildResult, SingleRun, check_namespaces, checks_bounds, run_all};
 use crate::comparison::Comparison;
 use crate::source::Source;
 use crate::table::{Cell, Row, describe, print};
@@ -262,15 +261,6 @@ impl Run {
             out: self.out.join(directory),
         }
     }
-}
-
-pub(crate) fn check_namespaces() -> Result<(), String> {
-    network::check().map_err(|error| {
-        format!(
-            "cannot create the network namespaces that real processes need; run as root or enable \
-             unprivileged user namespaces: {error}"
-        )
-    })
 }
 
 /// Sums the figures of the rows, each of which belongs to one of `cases`.

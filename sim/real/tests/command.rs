@@ -1,4 +1,4 @@
-//! Command-line tests of `quorate-sim-real` that do not start a cluster.
+//! Command-line tests of `quorate-sim-real`.
 
 use std::process::{Command, Output};
 
@@ -59,4 +59,32 @@ fn invalid_seed_ranges_are_rejected() {
         let output = run(&["--seeds", seeds, "--binary", "/bin/sh"]);
         assert_eq!(output.status.code(), Some(2), "{seeds}");
     }
+}
+
+#[test]
+#[ignore = "needs network namespaces and strace"]
+fn real_processes_miss_the_bound_of_clients_that_a_failed_link_cuts_off() {
+    let directory = tempfile::tempdir().unwrap();
+    let (file, out) = (directory.path().join("link.toml"), directory.path());
+    let text = "format = 1\ntime.safety = '5s'\ncluster.leader = 'c'
+        region = [{ name = 'a', members = 1 }, { name = 'b', members = 1 }, { name = 'c', members = 1 }]
+        traffic = [
+            { kind = 'put', rate = 10, region = 'b', endpoints = 'm2', deadline = '1s' },
+            { kind = 'put', rate = 10, region = 'a', endpoints = 'm2', deadline = '1s', expect.max_write_outage = '2s' },
+        ]
+        fault = [{ do = 'partition', link = ['a', 'b'], from = '4s', for = '4s' }]";
+    std::fs::write(&file, text).unwrap();
+    let [file, out, server] =
+        [&file, out, &quorate_testkit::quorate()].map(|it| it.display().to_string());
+    let output = run(&[&file, "--binary", &server, "--out", &out, "--json"]);
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(report["checker"], "expect.max_write_outage", "{report:#}");
+    let message = report["message"].as_str().unwrap();
+    assert!(
+        message.starts_with("for traffic 2: put from a to m2"),
+        "{message}"
+    );
+    let failed = |table: usize| report["figures"][table]["failed_per_run"].as_f64().unwrap();
+    assert!(failed(1) > failed(0), "{report:#}");
 }

@@ -64,14 +64,13 @@ fn toml_syntax_errors_report_their_position() {
 }
 
 #[test]
-fn format_name_and_workload_are_required() {
+fn format_and_workload_are_required() {
     let errors = errors_of_files(&[
         "",
         "format = 2\n",
         "format = \"1\"\n",
         "format = 1\n",
         "format = 1\nname = 7\n",
-        "format = 1\nname = \"x\"\n",
     ]);
     expect![[r#"
         x.toml:1:1: missing key `format` in the scenario: expected `format = 1`
@@ -83,15 +82,12 @@ fn format_name_and_workload_are_required() {
         x.toml:1:10: found "1", expected 1, the only format version that this build supports
          1 | format = "1"
            |          ^^^
-        x.toml:1:1: missing key `name` in the scenario: expected the scenario's name as a string
+        x.toml:1:1: the scenario has no workload: add at least one [[load]] or [[traffic]] table
          1 | format = 1
            | ^
         x.toml:2:8: found 7, expected the scenario's name as a string
          2 | name = 7
            |        ^
-        x.toml:1:1: the scenario has no workload: add at least one [[load]] or [[traffic]] table
-         1 | format = 1
-           | ^
     "#]]
     .assert_eq(&errors);
 }
@@ -121,7 +117,7 @@ fn unknown_keys_are_rejected() {
     .assert_eq(&errors);
     let errors = errors_of_files(&["format = 1\nname = \"x\"\ncolour = \"red\"\n"]);
     expect![[r#"
-        x.toml:3:1: unknown key `colour` in the scenario: expected one of `format`, `name`, `base`, `seed`, `chance`, `region`, `link`, `traffic`, `cluster`, `storage`, `disk`, `network`, `comparisons`, `clocks`, `time`, `load`, `fault`, `swarm`, `expect`, `skip`
+        x.toml:3:1: unknown key `colour` in the scenario: expected one of `format`, `name`, `base`, `seed`, `chance`, `region`, `link`, `cluster`, `storage`, `disk`, `network`, `comparisons`, `clocks`, `time`, `traffic`, `load`, `fault`, `swarm`, `expect`, `skip`
          3 | colour = "red"
            | ^^^^^^
     "#]]
@@ -134,7 +130,7 @@ fn wrong_types_and_units_are_rejected() {
         "[network]\nloss = \"much\"\n",
         "[network]\nloss = 1.5\n",
         "[network]\ndelay = 5\n",
-        "[network]\ndelay = \"5 ms\"\n",
+        "[network]\ndelay = \"5 sm\"\n",
         "[network]\nhold = 1\n",
         "[cluster]\nmembers = 9\n",
         "[cluster]\nmembers = [3, 4, 5]\n",
@@ -152,8 +148,8 @@ fn wrong_types_and_units_are_rejected() {
         x.toml:6:9: found 5, expected a duration of at least "1us"
          6 | delay = 5
            |         ^
-        x.toml:6:9: found "5 ms", expected a duration of at least "1us"
-         6 | delay = "5 ms"
+        x.toml:6:9: found "5 sm", expected a duration of at least "1us"
+         6 | delay = "5 sm"
            |         ^^^^^^
         x.toml:6:8: found 1, expected true or false
          6 | hold = 1

@@ -13,8 +13,7 @@ use quorate_sim::scenario::Scenario;
 use quorate_sim_real::server::Server;
 
 use self::table::{Agreement, Line};
-use crate::child::{SingleRun, run_all};
-use crate::cli::check_namespaces;
+use crate::child::{SingleRun, check_namespaces, run_all};
 
 /// The file in a real run's directory that holds its figures.
 const FIGURES_FILE: &str = "figures.json";

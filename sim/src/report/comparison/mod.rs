@@ -249,7 +249,7 @@ mod tests {
     #[test]
     fn names_stay_text_in_markdown_and_html() {
         let rows = [row("<b>|*")];
-        assert!(markdown(&rows).contains(r"| \<b\>\|\* | 1 |"));
+        assert!(markdown(&rows).contains(r"| \<b\>\|\* | load | 1 |"));
         assert!(!html::page(&rows).contains("<b>"));
     }
 

@@ -208,7 +208,14 @@ impl OpenLoop {
         let is_aborted = connection
             .abort_ns(client)
             .is_some_and(|it| it <= cx.now_ns);
-        if is_aborted || action == Some(PingAction::Close) {
+        // A machine that has restarted resets the connection at the first retransmission.
+        let is_reset = !connection.server.is_alive(cx)
+            && connection
+                .to_server
+                .next_ns()
+                .is_some_and(|it| it <= cx.now_ns)
+            && path.passes_both_ways(&mut client.network);
+        if is_aborted || is_reset || action == Some(PingAction::Close) {
             return self.close(cx, number);
         }
         let arrivals = connection
