@@ -135,13 +135,15 @@ impl Availability {
         let (is_counted, is_in_window) = (self.is_counted(sent_ns), self.is_in_window(sent_ns));
         let group = &mut self.groups[index];
         if has_failed {
-            group.series.add_failure(sent_ns);
             if is_counted {
+                group.series.add_failure(sent_ns);
                 group.on_failure(sent_ns..now_ns);
             }
             return;
         }
-        group.series.add_success(sent_ns, now_ns - sent_ns);
+        if is_counted {
+            group.series.add_success(sent_ns, now_ns - sent_ns);
+        }
         if is_counted && is_in_window {
             group.on_success(sent_ns..now_ns);
         }
@@ -241,10 +243,12 @@ impl Availability {
     /// Returns the course of the run for the group at `index`.
     pub(crate) fn timeline(&self, index: usize) -> Timeline {
         let group = &self.groups[index];
+        // The requests of the overtime would look healthy, because the run ends before they fail.
+        let end_ns = self.overtime_from_ns.or(self.closed_ns);
         Timeline {
             title: group.label.clone(),
             is_of_leases: group.lease_count() > 0,
-            end_ns: self.closed_ns.unwrap_or_default(),
+            end_ns: end_ns.unwrap_or_default(),
             series: group.series.clone(),
             faults: self.faults.values().cloned().collect(),
         }
