@@ -1,10 +1,11 @@
 //! A model of Linux's TCP: a lost packet or a cut delays messages, and never drops or reorders one.
 //!
-//! It covers fast retransmits, lost acknowledgments, the exponential backoff of the retransmission
-//! timer, and the slow start that follows. Its congestion window only decides how a loss is
-//! detected, and never limits the throughput, so it cannot predict a narrow link.
+//! It covers fast retransmits, lost acknowledgments, the retransmission timer with its backoff, and
+//! the slow start that follows. Its congestion window only decides how a loss is detected, and
+//! never limits the throughput, so it cannot predict a narrow link.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use super::random::Stream;
 
@@ -81,7 +82,20 @@ pub(crate) struct Pipe<T> {
     backlog: VecDeque<(T, u64)>,
     stall: Option<Stall>,
     window: Window,
+    timer: Timer,
     last_arrival_ns: u64,
+}
+
+/// What the sender has learned about the round-trip time.
+#[derive(Debug, Default)]
+struct Timer {
+    /// The timeout that suited the path at the previous send.
+    previous_ns: Option<u64>,
+    /// After a sudden rise in latency, the sender waits from a needless timeout until the first
+    /// acknowledgment.
+    pause_ns: Range<u64>,
+    /// A lost acknowledgment looks like a long round trip, which raises the timeout for a while.
+    raised_ns: u64,
 }
 
 /// The congestion window. It shrinks with each loss, and grows only as far as the sender needs.
@@ -118,6 +132,7 @@ impl<T> Default for Pipe<T> {
                 round_ns: 0,
                 sent: 0,
             },
+            timer: Timer::default(),
             last_arrival_ns: 0,
         }
     }
@@ -133,16 +148,17 @@ impl<T> Pipe<T> {
         random: &mut Stream,
     ) -> Option<(u64, T)> {
         self.window.on_send(now_ns, path);
-        let mut stall = self
-            .stall
-            .unwrap_or_else(|| Stall::new(now_ns, path, self.window));
+        self.timer.on_send(now_ns, path);
+        let mut stall = self.stall.unwrap_or_else(|| self.new_stall(now_ns, path));
         // Nothing is missing at the receiver, and the window allows this segment.
         let is_next = self.backlog.is_empty() && (self.stall.is_none() || stall.take_spare());
         if is_next {
             stall.has_arrived = path.passes(random);
             if stall.has_arrived {
                 self.stall = (!path.returns(random)).then_some(stall);
-                return Some((self.arrival_ns(now_ns, path, random), message));
+                self.timer.raised_ns = self.timer.raised_ns * 7 / 8;
+                let sent_ns = self.timer.departure_ns(now_ns);
+                return Some((self.arrival_ns(sent_ns, path, random), message));
             }
         } else {
             stall.on_later_segment(now_ns, path, random);
@@ -181,13 +197,16 @@ impl<T> Pipe<T> {
             return arrivals;
         };
         let has_timed_out = stall.timeout_ns <= now_ns;
-        let has_passed = path.passes(random);
+        let (has_passed, is_duplicate) = (path.passes(random), stall.has_arrived);
         if has_passed && !std::mem::replace(&mut stall.has_arrived, true) {
             self.window.on_loss();
             self.deliver_segment(now_ns, path, random, &mut arrivals);
         }
         // After a timeout, nothing else leaves until this segment is acknowledged.
         if has_passed && (!has_timed_out || path.returns(random)) {
+            if is_duplicate {
+                self.timer.raised_ns = (now_ns - stall.since_ns) * 9 / 8;
+            }
             let step_ns = u64::from(has_timed_out) * path.round_trip_ns();
             self.send_backlog((now_ns, step_ns), path, random, &mut arrivals);
             return arrivals;
@@ -195,7 +214,7 @@ impl<T> Pipe<T> {
         (stall.revealed_ns, stall.spare) = (None, 0);
         if has_timed_out {
             stall.timeouts += 1;
-            stall.timeout_ns = now_ns + path.rto_ns(stall.timeouts);
+            stall.timeout_ns = now_ns + self.timer.rto_ns(path, stall.timeouts);
         }
         self.stall = Some(stall);
         arrivals
@@ -214,7 +233,7 @@ impl<T> Pipe<T> {
             segments += 1;
             let sent_ns = now_ns + step_ns * u64::from(segments.ilog2());
             if !path.passes(random) {
-                let mut stall = Stall::new(sent_ns, path, self.window);
+                let mut stall = self.new_stall(sent_ns, path);
                 if self.segment_length() < self.backlog.len() {
                     stall.on_later_segment(sent_ns, path, random);
                 }
@@ -237,6 +256,17 @@ impl<T> Pipe<T> {
         arrivals.extend(segment.map(|(message, _)| (at_ns, message)));
     }
 
+    fn new_stall(&self, now_ns: u64, path: &Path) -> Stall {
+        Stall {
+            since_ns: now_ns,
+            timeouts: 0,
+            timeout_ns: now_ns + self.timer.rto_ns(path, 0),
+            revealed_ns: None,
+            spare: self.window.segments - 1,
+            has_arrived: false,
+        }
+    }
+
     /// Returns the number of waiting messages that start in the first segment.
     fn segment_length(&self) -> usize {
         let mut offset = 0;
@@ -251,6 +281,27 @@ impl<T> Pipe<T> {
     fn arrival_ns(&mut self, sent_ns: u64, path: &Path, random: &mut Stream) -> u64 {
         self.last_arrival_ns = (sent_ns + path.latency_ns(random)).max(self.last_arrival_ns + 1);
         self.last_arrival_ns
+    }
+}
+
+impl Timer {
+    fn on_send(&mut self, now_ns: u64, path: &Path) {
+        let previous_ns = self.previous_ns.replace(path.rto_ns(0));
+        if let Some(rto_ns) = previous_ns.filter(|it| *it < path.round_trip_ns()) {
+            self.pause_ns = now_ns + rto_ns..now_ns + path.round_trip_ns();
+        }
+    }
+
+    fn departure_ns(&self, now_ns: u64) -> u64 {
+        match self.pause_ns.contains(&now_ns) {
+            true => self.pause_ns.end,
+            false => now_ns,
+        }
+    }
+
+    fn rto_ns(&self, path: &Path, timeouts: u32) -> u64 {
+        let raised_ns = (self.raised_ns << timeouts.min(10)).min(RTO_MAX_NS);
+        path.rto_ns(timeouts).max(raised_ns)
     }
 }
 
@@ -270,17 +321,6 @@ impl Window {
 }
 
 impl Stall {
-    fn new(now_ns: u64, path: &Path, window: Window) -> Self {
-        Self {
-            since_ns: now_ns,
-            timeouts: 0,
-            timeout_ns: now_ns + path.rto_ns(0),
-            revealed_ns: None,
-            spare: window.segments - 1,
-            has_arrived: false,
-        }
-    }
-
     /// Returns whether the sender may send a new segment, which it does only until the first timeout.
     fn take_spare(&mut self) -> bool {
         let has_spare = self.spare > 0;
@@ -348,6 +388,22 @@ mod tests {
         assert_eq!(sent.count(), 10);
         assert!(pipe.poll(SECOND, &path, random).is_empty());
         assert_eq!(pipe.unwritten().next(), Some(&(10 + 47)));
+    }
+
+    #[test]
+    fn a_sudden_rise_in_latency_holds_messages_until_the_first_acknowledgment() {
+        let (mut pipe, random) = (Pipe::default(), &mut Stream::new(1, Purpose::Network, 0));
+        let sends = [(0, 1), (10, 250), (100, 250), (300, 250), (600, 250)];
+        let arrivals = sends.map(|(now_ms, one_way_ms)| {
+            let path = Path {
+                is_cut: false,
+                is_return_cut: false,
+                loss_ppm: 0,
+                one_way_ns: (one_way_ms * MS, one_way_ms * MS),
+            };
+            pipe.send(now_ms * MS, ((), 100), &path, random).unwrap().0 / MS
+        });
+        assert_eq!(arrivals, [1, 260, 350, 760, 850]);
     }
 
     #[test]
