@@ -29,6 +29,13 @@ pub(crate) fn syn_delay_ns(earlier: u32) -> u64 {
     SECOND << earlier.saturating_sub(LINEAR_SYNS)
 }
 
+/// Returns the most bytes per second that a connection carries with this round-trip time and loss,
+/// by the formula of Mathis and others. The model does not apply this limit.
+pub(crate) fn throughput_max(round_trip_ns: u64, loss_ppm: u32) -> u64 {
+    let per_round_trip = SEGMENT_BYTES * 1000 / u64::from(loss_ppm).isqrt().max(1);
+    per_round_trip * SECOND / round_trip_ns.max(1)
+}
+
 /// The current state of the route between two hosts.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Path {

@@ -28,6 +28,10 @@ pub struct Availability {
     pub(crate) elections: u64,
     /// When a fault began, if that was before the open-loop clients had started.
     pub(crate) early_fault_ns: Option<u64>,
+    /// When every open-loop client has requested its lease.
+    pub(crate) leases_requested_ns: u64,
+    /// The time and the description of the first fault that could not do what its file says.
+    pub(crate) conflict: Option<(u64, String)>,
     /// The faults that have begun, by their index in the plan.
     faults: BTreeMap<usize, FaultSpan>,
     active_faults: usize,

@@ -14,11 +14,14 @@ const WRITE_OUTAGE: &str = "expect.max_write_outage";
 const FAILED_REQUESTS: &str = "expect.max_failed_requests";
 const LATENCY: &str = "expect.max_latency";
 const LOST_LEASES: &str = "expect.max_lost_leases";
+/// Every scenario on the production base has this bound.
+const SEPARATE_FAULTS: &str = "expect.separate_faults";
 /// Every scenario with `[[traffic]]` has this bound.
 const FIRST_ELECTION: &str = "expect.first_election";
 
 /// The value of `Failure::checker` for each bound, and the name of the anomaly.
-const ANOMALIES: [(&str, &str); 5] = [
+const ANOMALIES: [(&str, &str); 6] = [
+    (SEPARATE_FAULTS, "Fault without its intended effect"),
     (FIRST_ELECTION, "Fault before the first election"),
     (WRITE_OUTAGE, "Write outage"),
     (FAILED_REQUESTS, "Too many failed requests"),
@@ -93,6 +96,7 @@ impl AllBounds {
             Some(miss)
         };
         check_start(seen)
+            .or_else(|| check_conflict(seen))
             .or_else(|| self.shared.check_measured(seen))
             .or_else(|| seen.groups.iter().enumerate().find_map(check_group))
     }
@@ -235,6 +239,15 @@ fn check_start(seen: &Availability) -> Option<Miss> {
             Duration::from_nanos(at_ns)
         ),
         focus: focus("the cluster's start", Some(0..at_ns), false),
+    })
+}
+
+fn check_conflict(seen: &Availability) -> Option<Miss> {
+    let (at_ns, problem) = seen.conflict.as_ref()?;
+    Some(Miss {
+        bound: SEPARATE_FAULTS,
+        evidence: format!("at {:.3?}, {problem}", Duration::from_nanos(*at_ns)),
+        focus: focus("the time before that fault", Some(0..*at_ns), false),
     })
 }
 

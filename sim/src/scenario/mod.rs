@@ -206,7 +206,7 @@ impl Scenario {
             swarm,
         };
         expect.map_or(Ok(()), |it| scenario.check_lease_bound(it))?;
-        traffic.map_or(Ok(()), |it| scenario.check_request_count(it))?;
+        traffic.map_or(Ok(()), |it| scenario.check_traffic_volume(it))?;
         Ok(scenario)
     }
 
@@ -221,10 +221,13 @@ impl Scenario {
         Ok(())
     }
 
-    fn check_request_count(&self, traffic: Value<'_>) -> Parsed<()> {
+    fn check_traffic_volume(&self, traffic: Value<'_>) -> Parsed<()> {
         let lengths = (0..SAMPLED_SEEDS).map(|seed| self.sample(seed).options.safety_ns);
         let seconds = lengths.max().unwrap_or(0).div_ceil(1_000_000_000);
         let requests = self.settings.deployment.request_rate() * seconds;
+        for seed in 0..SAMPLED_SEEDS {
+            calibrated::check_throughput(traffic, &self.sample(seed).options)?;
+        }
         if requests > REQUESTS_MAX {
             return Err(traffic.error(format!(
                 "the traffic sends {requests} requests in a run of {seconds} s, and the limit is \

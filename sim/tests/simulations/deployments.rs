@@ -118,9 +118,9 @@ fn clients_leave_a_dead_process_but_not_a_machine_without_power() {
 
 #[test]
 fn a_lease_that_is_never_granted_is_lost() {
-    let body = "traffic = [{ kind = 'keep-alive', ttl = '3s' }]\nlink = [{ rtt = '60ms' }]
+    let body = "base = 'steady'\ntraffic = [{ kind = 'keep-alive', ttl = '3s' }]\nlink = [{ rtt = '60ms' }]
         fault = [{ do = 'pause', node = ['m1', 'm2', 'm3'], from = { when = 'leader.applied >= 4' }, for = 'forever' }]";
-    let row = &compare("no-grant", body)[0];
+    let row = &compare_file(&scenario("no-grant", body))[0];
     assert_eq!(row["lost_leases"], 1.0, "{row:#}");
     assert_eq!(row["leases"], 30, "{row:#}");
 }

@@ -186,3 +186,51 @@ fn a_copied_file_without_a_base_gets_the_production_settings_and_a_timeline() {
     let page = std::fs::read_to_string(format!("{out}/comparison.html")).unwrap();
     assert!(page.contains("power loss: b"), "{page}");
 }
+
+#[test]
+fn a_lease_expires_as_soon_as_the_go_client_can_notice() {
+    let body = "cluster.members = 1\ntraffic = [{ kind = 'keep-alive', leases = 60, ttl = '5s' }]
+        fault = [{ do = 'pause', from = '5s', for = '3800ms' }]";
+    assert_within(&compare("short-freeze", body)[0], "lost_leases", 0.02..0.3);
+}
+
+#[test]
+fn a_fault_that_cannot_do_what_its_file_says_fails_the_run() {
+    let pause = "{ do = 'pause', node = 'm1', from = '6s', for = '5s' }";
+    for (second, expected) in [
+        (
+            "do = 'pause', node = 'm1', from = '7s', for = '1s'",
+            "hit m1, which",
+        ),
+        ("do = 'power-loss-all', from = '7s'", "hit m1, which"),
+        (
+            "do = 'pause', node = 'm2', from = { when = 'cluster.revision > 3' }, for = '1s'",
+            "before all leases",
+        ),
+    ] {
+        let traffic = "traffic = [{ kind = 'put', rate = 20 }, { kind = 'keep-alive' }]";
+        let (code, text) = run(
+            "conflict",
+            &format!("{traffic}\nfault = [{pause}, {{ {second} }}]"),
+        );
+        assert!(code == Some(1) && text.contains(expected), "{text}");
+    }
+}
+
+#[test]
+fn each_fault_on_a_follower_finds_one_that_runs() {
+    let body = "cluster.members = 5\ntime.overtime = '1s'\ntraffic = [{ kind = 'put', rate = 5 }]
+        fault = [{ do = 'crash', node = 'follower', from = '4s', for = 'forever', repeat = 3 }]";
+    assert_eq!(compare("three-followers", body)[0]["unfinished_outages"], 3);
+}
+
+#[test]
+fn traffic_that_tcp_could_not_carry_is_refused() {
+    let body = "link = [{ rtt = '60ms' }]\nnetwork.loss = 0.005
+        traffic = [{ kind = 'put', rate = 200, value_bytes = 4000 }]";
+    let (code, text) = run("congested", body);
+    assert!(
+        code == Some(2) && text.contains("sends 820000 bytes per second"),
+        "{text}"
+    );
+}

@@ -283,6 +283,10 @@ impl Cluster {
 
     /// Kills a member's process with SIGKILL.
     pub(crate) fn kill_member(&mut self, index: usize) {
+        // The process cannot exit while a tracer holds one of its threads in an fsync.
+        if self.traced_fsync.is_some() {
+            self.machines[index].tracer = None;
+        }
         self.members[index].kill();
         self.machines[index].is_stopping = false;
     }

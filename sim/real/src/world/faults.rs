@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorate_sim::case::plan::{Action, engine_only};
+use quorate_sim::case::plan::{Action, Target, engine_only};
 use quorate_sim::engine::check::Violation;
 use quorate_sim::runtime::random::{Purpose, Stream};
 use quorate_sim::runtime::record::notes::Note;
@@ -345,9 +345,7 @@ impl FaultInjector {
 
     fn begin(&mut self, number: usize, now: Duration) -> Result<(), Violation> {
         let fault = self.plan.planned(number).clone();
-        let size = self.cluster.borrow().len();
-        let leader = self.find(|_, view| view.leader());
-        let target = self.plan.choose_target(number, size, leader, &mut self.rng);
+        let target = self.choose_target(number);
         self.plan.begin(number, now, target);
         // An unsupported fault stays in the schedule, because other faults can refer to it.
         if check_fault(&fault, &self.scenario.options).is_err() {
@@ -374,6 +372,20 @@ impl FaultInjector {
             self.count(number);
         }
         Ok(())
+    }
+
+    /// On the production base, a random choice prefers the members that are up, as in simulation.
+    fn choose_target(&mut self, number: usize) -> usize {
+        let cluster = self.cluster.borrow();
+        let mut members = Vec::from_iter(0..cluster.len());
+        let is_up = |index: &usize| cluster.state(*index) == State::Up;
+        let is_named = matches!(self.plan.planned(number).target, Target::Member(_));
+        if self.scenario.options.deployment.is_production && !is_named && members.iter().any(is_up)
+        {
+            members.retain(is_up);
+        }
+        self.plan
+            .choose_target_among(number, &members, self.poller.leader(), &mut self.rng)
     }
 
     /// Opens the window in which a measured run observes the fault `number`.

@@ -56,10 +56,11 @@ impl Options {
         };
         let ready_ns = (2 * self.election() + period).as_nanos() as u64;
         let faults = self.plan.iter_mut().filter(|it| !it.action.is_setting());
-        let starts = Vec::from_iter(faults.filter_map(|it| match &mut it.from {
-            Trigger::At(at_ns) => Some(at_ns),
-            Trigger::When { .. } | Trigger::Event { .. } => None,
-        }));
+        let starts = faults.map(|it| match &mut it.from {
+            Trigger::At(at_ns) => at_ns,
+            Trigger::When { at_most_ns, .. } | Trigger::Event { at_most_ns, .. } => at_most_ns,
+        });
+        let starts = Vec::from_iter(starts.filter(|it| **it < FOREVER_NS));
         let first_ns = starts.iter().map(|it| **it).min().unwrap_or(ready_ns);
         let delay_ns = ready_ns.saturating_sub(first_ns).next_multiple_of(SECOND);
         starts.into_iter().for_each(|it| *it += delay_ns);

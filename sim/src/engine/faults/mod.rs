@@ -5,6 +5,7 @@
 
 pub(super) mod alteration;
 pub(super) mod bit_rot;
+mod conflicts;
 mod data_loss;
 mod events;
 mod partitions;
@@ -51,8 +52,7 @@ impl World {
                 .early_fault_ns
                 .get_or_insert(cx.now_ns);
         }
-        let leader = cx.leader();
-        let Some(member) = self.faults.choose_target(number, &cx.machines, leader) else {
+        let Some(member) = self.faults.choose_target(number, cx) else {
             return Ok(());
         };
         if self.faults.states[number].plan.extent != Extent::Target {
@@ -82,6 +82,7 @@ impl World {
 
     fn begin_on(&mut self, number: usize, member: MemberId) -> Checked {
         let cx = &mut self.cx;
+        self.faults.check_conflicts(cx, number, member);
         let fault = &mut self.faults.states[number];
         let (action, spec) = (fault.plan.action.clone(), fault.plan.action.spec());
         let hits_joiner = cx.machines[&member].joiner.is_some()

@@ -5,7 +5,7 @@ use quorate_core::primitives::types::MemberId;
 
 use super::transfers::PendingTransfer;
 use crate::case::plan::{Action, Fault, Target, Trigger};
-use crate::engine::world::machine::Machines;
+use crate::engine::world::Context;
 use crate::runtime::names::hash_name;
 use crate::runtime::random::{Purpose, Stream, mix};
 use crate::scenario::coverage::ArmedFault;
@@ -174,12 +174,11 @@ impl Faults {
         fault.plan.until.latest_ns()
     }
 
-    pub(super) fn choose_target(
-        &mut self,
-        number: usize,
-        machines: &Machines,
-        leader: Option<MemberId>,
-    ) -> Option<MemberId> {
+    pub(super) fn choose_target(&mut self, number: usize, cx: &Context) -> Option<MemberId> {
+        let (machines, leader) = (&cx.machines, cx.leader());
+        let is_production = cx.setup.options.deployment.is_production;
+        let preferred =
+            machines.members_where(|member, _| is_production && self.is_free(cx, member));
         let target = self.states[number].plan.target.clone();
         let earlier_target = match target {
             Target::SameAs(other) | Target::NotSameAs(other) => self.states[other].target,
@@ -187,7 +186,10 @@ impl Faults {
         };
         let stream = &mut self.states[number].stream;
         let mut others_than = |excluded: Option<MemberId>| {
-            let others = machines.members_where(|member, _| Some(member) != excluded);
+            let mut others = machines.members_where(|member, _| Some(member) != excluded);
+            if others.iter().any(|it| preferred.contains(it)) {
+                others.retain(|it| preferred.contains(it));
+            }
             (!others.is_empty()).then(|| *stream.pick(&others))
         };
         match target {

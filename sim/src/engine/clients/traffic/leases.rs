@@ -60,11 +60,9 @@ impl OpenLoop {
             channel: Channel::Failed,
         });
         self.open_stream(cx, client);
-        schedule(
-            cx,
-            nanos(EXPIRY_INTERVAL),
-            TrafficEvent::CheckExpiry(client),
-        );
+        // Go's timers drift, so the checks do not keep step with the renewals.
+        let delay_ns = self.clients[client].schedule.below(nanos(EXPIRY_INTERVAL));
+        schedule(cx, delay_ns, TrafficEvent::CheckExpiry(client));
     }
 
     pub(super) fn open_stream(&mut self, cx: &mut Context, index: usize) {

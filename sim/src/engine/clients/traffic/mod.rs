@@ -127,6 +127,8 @@ impl OpenLoop {
                 // A lease that is never granted must count as lost.
                 let availability = &mut cx.recorder.availability;
                 availability.on_lease_renewed(cx.now_ns, table, index as u64);
+                let requested_ns = &mut availability.leases_requested_ns;
+                *requested_ns = (*requested_ns).max(cx.now_ns + start_ns);
             }
             schedule(cx, start_ns, TrafficEvent::NextRequest(index));
         }
