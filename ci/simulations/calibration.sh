@@ -17,6 +17,6 @@ page=docs/simulation/calibration.md
 "$bin/quorate-sim-real" calibrate --binary "$bin/quorate" --go-client "$target/go-client/3.7" \
     --out "$target/calibration" "$@"
 if [ -n "${UPDATE_EXPECT:-}" ]; then
-    sed --in-place '/^| Fault |/,$d' "$page"
+    sed --in-place '/^### Outages/,$d' "$page"
     cat "$target/calibration/calibration.md" >>"$page"
 fi

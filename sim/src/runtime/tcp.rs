@@ -93,7 +93,7 @@ pub(crate) struct Pipe<T> {
     last_arrival_ns: u64,
 }
 
-/// What the sender has learned about the round-trip time.
+/// The sender's estimate of the retransmission timeout.
 #[derive(Debug, Default)]
 struct Timer {
     /// The timeout that suited the path at the previous send.

@@ -13,13 +13,13 @@ enum Measure {
 
 /// The heading, the index of the `[[traffic]]` table and the measure of each column.
 const COLUMNS: [(&str, usize, Measure); 7] = [
-    ("Outage, all", 0, Measure::Outage),
-    ("Outage, one", 1, Measure::Outage),
-    ("Failed puts, all", 0, Measure::FailedRequests),
-    ("Failed puts, one", 1, Measure::FailedRequests),
-    ("Failed gets, all", 2, Measure::FailedRequests),
-    ("Lost leases, all", 3, Measure::LostLeases),
-    ("Lost leases, one", 4, Measure::LostLeases),
+    ("All endpoints", 0, Measure::Outage),
+    ("One endpoint", 1, Measure::Outage),
+    ("Puts, all endpoints", 0, Measure::FailedRequests),
+    ("Puts, one endpoint", 1, Measure::FailedRequests),
+    ("Gets, all endpoints", 2, Measure::FailedRequests),
+    ("All endpoints", 3, Measure::LostLeases),
+    ("One endpoint", 4, Measure::LostLeases),
 ];
 
 /// How well the simulator predicts one figure.
@@ -95,21 +95,34 @@ impl Line {
     }
 }
 
-/// Formats the lines in Markdown, with the totals below them.
-pub(super) fn markdown(lines: &[Line]) -> String {
-    let headings = COLUMNS.map(|(heading, ..)| heading).join(" | ");
-    let mut text = format!(
-        "| Fault | {headings} |\n|---|{}\n",
-        "--:|".repeat(COLUMNS.len())
-    );
+/// Formats the columns of one measure. It leaves out the lines in which nothing was lost.
+fn table(lines: &[Line], title: &str, measure: Measure) -> String {
+    let columns = Vec::from_iter((0..COLUMNS.len()).filter(|it| COLUMNS[*it].2 == measure));
+    let headings = Vec::from_iter(columns.iter().map(|it| COLUMNS[*it].0)).join(" | ");
+    let alignments = "--:|".repeat(columns.len());
+    let mut text = format!("### {title}\n\n| Fault | {headings} |\n|---|{alignments}\n");
     for line in lines {
-        let cells = line.cells().map(|(text, agreement)| match agreement {
+        let all = line.cells().map(|(text, agreement)| match agreement {
             Agreement::Close => text,
             Agreement::WithinSpread => format!("*{text}*"),
             Agreement::Different | Agreement::MissedLoss => format!("**{text}**"),
         });
-        text += &format!("| {} | {} |\n", line.title, cells.join(" | "));
+        let cells = Vec::from_iter(columns.iter().map(|it| all[*it].as_str()));
+        if cells.iter().any(|it| *it != "0% / 0%") {
+            text += &format!("| {} | {} |\n", line.title, cells.join(" | "));
+        }
     }
+    text
+}
+
+/// Formats the lines in Markdown, with the totals below them.
+pub(super) fn markdown(lines: &[Line]) -> String {
+    let tables = [
+        table(lines, "Outages", Measure::Outage),
+        table(lines, "Failed requests", Measure::FailedRequests),
+        table(lines, "Lost leases", Measure::LostLeases),
+    ];
+    let text = tables.join("\n");
     let count = |wanted: Agreement| {
         lines
             .iter()

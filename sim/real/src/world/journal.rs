@@ -1,4 +1,4 @@
-//! What a run observes for its reports: faults, process starts and exits, changes in member status,
+//! The observations for the reports: faults, process starts and exits, changes in member status,
 //! and the availability that the open-loop clients see.
 
 use std::cell::RefCell;
