@@ -66,7 +66,7 @@ fn invalid_seed_ranges_are_rejected() {
 fn real_processes_miss_the_bound_of_clients_that_a_failed_link_cuts_off() {
     let directory = tempfile::tempdir().unwrap();
     let (file, out) = (directory.path().join("link.toml"), directory.path());
-    let text = "format = 1\ntime.safety = '5s'\ncluster.leader = 'c'
+    let text = "format = 1\ntime.safety = '5s'\ncluster.leader = 'c'\nlink = [{ rtt = '2ms' }]
         region = [{ name = 'a', members = 1 }, { name = 'b', members = 1 }, { name = 'c', members = 1 }]
         traffic = [
             { kind = 'put', rate = 10, region = 'b', endpoints = 'm2', deadline = '1s' },

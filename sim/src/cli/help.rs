@@ -25,7 +25,11 @@ pub(super) fn with_two_lists(command: Command) -> Command {
         String::from_iter(others.map(line)),
     );
     let template = format!(
-        "{{about}}\n\nUsage: {{usage}}\n\nCommands:\n{main}\nFurther commands:\n{others}{{after-help}}"
+        "{{about}}\n\nUsage: {{usage}}\n\nCommands:\n{main}\nFurther commands:\n{others}\n{{all-args}}{{after-help}}"
     );
-    command.help_template(template)
+    // The template lists the subcommands, so `all-args` must not.
+    let command = command.mut_subcommands(|it| it.hide(true));
+    command
+        .help_template(template)
+        .override_usage("quorate-sim [COMMAND] [OPTIONS] [ARGUMENTS]")
 }

@@ -58,7 +58,7 @@ type CommandResult = Result<ExitCode, Box<dyn std::error::Error>>;
     name = "quorate-sim",
     version,
     about = "Deterministic simulator that tests Quorate clusters under injected faults",
-    after_help = "Without a subcommand, the arguments are those of `run`. `quorate-sim help COMMAND` lists the options of a command.\n\n\
+    after_help = "Without a subcommand, the arguments are those of `run`. `quorate-sim help COMMAND` lists the options of another command.\n\n\
         Exit codes: 0 if all checks pass, 1 if a seed fails or a required case was never tested, \
         2 if the command could not be run."
 )]
