@@ -121,7 +121,12 @@ impl Run {
             let warnings = source
                 .scenario()
                 .map(|it| it.warnings(self.seeds(source), checks_bounds(it, self.cut)));
-            warnings.iter().flatten().for_each(|it| eprintln!("{it}"));
+            let length = source.scenario().and_then(|it| it.length_warning());
+            warnings
+                .iter()
+                .flatten()
+                .chain(&length)
+                .for_each(|it| eprintln!("{it}"));
         }
         let cases: Vec<_> = sources
             .iter()

@@ -131,6 +131,9 @@ impl Run {
         }
         for (index, source) in sources.iter().enumerate() {
             source.warn(batch.seeds_of(index), !self.guided);
+            if let Some(warning) = source.scenario().and_then(|it| it.length_warning()) {
+                eprintln!("{warning}");
+            }
         }
         let start = Instant::now();
         let (report, failed) = self.simulate(&batch, &out);

@@ -337,9 +337,6 @@ impl Scenario {
         if !deployment.traffic.is_empty() && !deployment.is_production {
             all.push("only `base = \"production\"` yields figures that match real processes");
         }
-        if self.has_endless_length() {
-            all.push("a fault of an hour or more never ends; to say so, set `for = \"forever\"`");
-        }
         if self.bounds.shared.failed_ppm.is_some() && deployment.request_rate() == 0 {
             all.push(
                 "`max_failed_requests` understates an outage, because a [[load]] sends nothing \
@@ -347,6 +344,13 @@ impl Scenario {
             );
         }
         Vec::from_iter(all.iter().map(|it| format!("warning: {}: {it}", self.file)))
+    }
+
+    /// Returns the warning for a command that reports figures, if a fault's length is ignored.
+    pub fn length_warning(&self) -> Option<String> {
+        let text = "a fault of an hour or more never ends; to say so, set `for = \"forever\"`";
+        self.has_endless_length()
+            .then(|| format!("warning: {}: {text}", self.file))
     }
 
     /// Returns whether a fault has a length that a measured run treats as endless.
