@@ -121,17 +121,23 @@ impl Peers {
         unconfirmed
     }
 
-    /// Returns a peer that has no history, and is still checking that its own peers have none.
+    /// Returns a peer that has no history, and is still checking that its own peers have none. Once
+    /// the cluster has data, that check can no longer succeed.
     pub(super) fn still_checking(&self) -> Option<&str> {
+        if self.has_seen_data() {
+            return None;
+        }
         let mut peers = self.peers.iter();
         let peer = peers.find(|it| it.was_pristine && !it.has_checked_peers)?;
         Some(&peer.urls[0])
     }
 
-    /// Returns whether a peer has shown that a cluster with data exists or existed.
+    /// Returns whether this member must ask a leader for its place, because a cluster with data
+    /// exists or existed, and may be older than this process.
     pub(super) fn has_history(&self) -> bool {
         let has_run = |peer| self.own_entry(peer).is_some_and(|member| member.has_run);
         self.running().any(has_run)
+            || self.has_seen_data() && !self.unconfirmed().is_empty()
             || self
                 .peers
                 .iter()
@@ -140,6 +146,10 @@ impl Peers {
 
     pub(super) fn is_empty(&self) -> bool {
         self.peers.is_empty()
+    }
+
+    fn has_seen_data(&self) -> bool {
+        self.peers.iter().any(|it| it.had_data)
     }
 
     fn state_of(&self, member: &ListedMember) -> Option<&PeerState> {

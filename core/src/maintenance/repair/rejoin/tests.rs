@@ -120,6 +120,30 @@ fn bootstrap_waits_until_every_peer_has_checked_its_own_peers() {
     assert_eq!(poll(m1, 5, [None, Some(m3.state())]), "bootstrap");
 }
 
+/// Returns the state of a member of a new cluster that has stored data before m1 could start.
+fn running_without_m1(verdict: Verdict) -> Option<PeerState> {
+    let members = members(|it| it.client_urls.clear());
+    Some(PeerState::running(CLUSTER, false, &members, verdict))
+}
+
+#[test]
+fn a_late_initial_member_does_not_wait_for_a_check_that_cannot_succeed() {
+    let (m1, m3) = (&mut empty(1), Some(empty(3).state()));
+    let step = poll(m1, 5, [checked(2), m3.clone()]);
+    assert_starts(&step, "wait: http://m3:2380 has not reached");
+    let m2 = running_without_m1(Verdict::NotLeader);
+    assert_eq!(poll(m1, 6, [m2, m3]), "bootstrap");
+}
+
+#[test]
+fn a_late_initial_member_asks_the_leader_if_a_peer_stays_silent() {
+    let m1 = &mut empty(1);
+    assert_starts(&poll(m1, 5, [checked(2), None]), "wait: http://m3:2380");
+    let (old, is_voter) = (1, true);
+    let m2 = running_without_m1(Verdict::Ready { old, is_voter });
+    assert_starts(&poll(m1, 6, [m2, None]), "set aside");
+}
+
 #[test]
 fn a_stale_or_foreign_request_does_not_prove_that_a_peer_is_empty() {
     let m1 = &mut empty(1);
