@@ -72,6 +72,8 @@ pub(crate) struct Machine<S, E> {
     pub(crate) failed_initial_check: bool,
     /// Whether the disk may lack files that the member wrote under its current ID.
     pub(crate) has_lost_files: bool,
+    /// Whether the volume has been nearly full ever since a fault kept the WAL from being purged.
+    pub(crate) has_unpurged_wal: bool,
     /// Whether the member reads values from files, whatever the seed.
     pub(crate) offloads: bool,
     /// Whether the next process starts with other flags than its peers.
@@ -180,6 +182,7 @@ impl<S, E> Machine<S, E> {
             joiner: None,
             failed_initial_check: false,
             has_lost_files: false,
+            has_unpurged_wal: false,
             offloads: false,
             has_other_flags: false,
             awaits_marker: None,

@@ -1,6 +1,7 @@
 //! The settings of a run, and the member configuration that follows from them.
 
 use std::num::NonZeroUsize;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use quorate_core::decisions::policy::Policies;
@@ -32,6 +33,9 @@ pub(crate) const RETRY_NS: u64 = 600_000_000;
 
 /// No delay exceeds this many typical delays without a fault.
 pub(crate) const OUTLIER_DELAYS: u64 = 8;
+
+/// The size of a store without keys. Checks need it in every step, and a store is slow to create.
+pub(crate) static EMPTY_STORE_BYTES: LazyLock<u64> = LazyLock::new(|| Store::new().size_bytes());
 
 /// The settings of a run.
 #[derive(Clone)]
@@ -152,9 +156,8 @@ impl Setup {
 
     /// Returns the quota that members are configured with, in bytes, or -1 for no quota.
     pub(crate) fn quota_bytes(&self) -> i64 {
-        let empty_bytes = Store::new().size_bytes();
         let free_bytes = self.options.quota_room_bytes;
-        free_bytes.map_or(-1, |free_bytes| (empty_bytes + free_bytes) as i64)
+        free_bytes.map_or(-1, |free_bytes| (*EMPTY_STORE_BYTES + free_bytes) as i64)
     }
 
     pub(crate) fn wal_options(&self) -> wal::Options {

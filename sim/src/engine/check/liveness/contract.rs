@@ -55,6 +55,14 @@ impl Context {
             self.now_ns..=self.now_ns,
         )
     }
+
+    /// Returns whether `member` may not have run its timers, although their time has passed.
+    pub(crate) fn has_late_timers(&self, member: MemberId) -> bool {
+        use Condition::{BadClock, Overload, Paused};
+        [BadClock, Overload, Paused]
+            .into_iter()
+            .any(|it| self.holds(it, member))
+    }
 }
 
 /// Records the conditions that are states of the machines and links, and not events.

@@ -70,7 +70,8 @@ impl Majority {
                 })?;
             }
             last.is_counted |= last.done_ns.is_some_and(|it| cx.now_ns > it + election_ns)
-                && age_ns < 2 * election_ns;
+                && age_ns < 2 * election_ns
+                && !cx.has_late_timers(member);
         }
         if transfers {
             self.last_move = Some(Move {
