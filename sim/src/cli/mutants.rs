@@ -1,6 +1,6 @@
 //! The hidden `mutants` subcommand, which is the worker process of the mutation testing tool
-//! `quorate-mutants`. Each line on stdin names one simulation run: a seed and an optional scenario.
-//! The worker prints one line of JSON per run.
+//! `quorate-mutants`. Each line on stdin names one simulation run: a seed, and optionally a suite or a
+//! scenario. The worker prints one line of JSON per run.
 //!
 //! A mutant is a small change to `quorate-core` that can be enabled at run time. The worker has two
 //! modes:
@@ -14,12 +14,14 @@ use std::io::BufRead as _;
 use std::process::ExitCode;
 
 use quorate_core::bugs::{Effect, survey};
+use quorate_sim::case::options::Suite;
 use quorate_sim::engine::check::keep_going;
 use quorate_sim::engine::run::run_at_most;
-use quorate_sim::scenario::ScenarioError;
+use quorate_sim::scenario::{self, ScenarioError};
 use serde_json::json;
 
 use super::arguments::find_one;
+use super::case_source::CaseSource;
 use super::{CommandResult, emit};
 
 /// A failing run is repeated to look for further violations, and the repeat continues past the
@@ -46,14 +48,16 @@ impl Mutants {
                 None => (&*line, None),
             };
             let invalid = |_| {
-                ScenarioError::for_file(&line, "expected a seed, optionally followed by a scenario")
+                ScenarioError::for_file(
+                    &line,
+                    "expected a seed, optionally followed by a suite or scenario",
+                )
             };
             let seed = seed.parse().map_err(invalid)?;
-            let source = find_one(scenario)?;
-            if source.skipped().is_some() {
+            let Some(source) = testable(scenario)? else {
                 emit(json!({"run": line, "skipped": true}));
                 continue;
-            }
+            };
             let run_once = || source.run(seed, false);
             let (report, effects) = match has_mutant {
                 true => (run_once(), Vec::new()),
@@ -99,4 +103,17 @@ impl Mutants {
         }
         Ok(ExitCode::SUCCESS)
     }
+}
+
+/// Returns the source of a run, unless the scenario is skipped or compares deployments.
+fn testable(path: Option<&str>) -> Result<Option<CaseSource>, ScenarioError> {
+    if let Some(suite) = path.and_then(Suite::named) {
+        return Ok(Some(CaseSource::Suite(suite)));
+    }
+    if let Some(path) = path
+        && scenario::find(path)?.len() > 1
+    {
+        return Ok(None);
+    }
+    Ok(Some(find_one(path)?).filter(|it| it.skipped().is_none()))
 }

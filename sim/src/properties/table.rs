@@ -350,7 +350,7 @@ pub const PROPERTIES: &[Property] = &[
     property(
         "repair.last-copy",
         "Data discarded without a quorum",
-        "A member sets its files aside only after it has reached a leader with a quorum.",
+        "A member sets its files aside only after it has reached a leader with a quorum, and keeps them while they fit.",
     ),
     property(
         "repair.source",
@@ -456,6 +456,11 @@ pub const PROPERTIES: &[Property] = &[
         "space.exit",
         "Exit on a full disk",
         "A running member never exits because its disk is full, and a member whose data fits its volume can start.",
+    ),
+    property(
+        "space.reaction",
+        "Wrong reaction to a shortage",
+        "A member delays writes and rejects them at the documented levels of memory pressure, and preallocates WAL segments while its volume has room.",
     ),
     property(
         "space.shortage",

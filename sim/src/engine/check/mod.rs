@@ -43,6 +43,7 @@ mod property_index;
 pub mod purging;
 pub mod quota;
 pub mod raft;
+pub(crate) mod reactions;
 pub mod read_index;
 pub(crate) mod rejected_changes;
 pub(crate) mod restored;

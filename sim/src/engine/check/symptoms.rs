@@ -150,6 +150,7 @@ symptoms! {
     WrongWatchAccess: "auth.decision" => "permission check", [AUTH, WATCH];
     WrongEditedPermission: "auth.decision" => "permission check", [AUTH, APPLY];
     UnderestimatedSize: "quota.refused", "Database size underestimated" => "size accounting", [MVCC];
+    DeletedLastCopy: "repair.last-copy", "Old files deleted";
     AlarmClearedByMember: "quota.space", "Alarm cleared without an operator";
     AlarmWithoutQuota: "quota.space" => "alarm handling", [NODE_UPKEEP, APPLY];
     WrongAlarmList: "corruption.refusal", "Wrong alarm list";

@@ -47,6 +47,7 @@ enum Failure {
     Error(RequestError),
     Canceled,
     WrongLength,
+    EarlySummary,
 }
 
 impl SlowRead {
@@ -70,6 +71,10 @@ impl SlowRead {
             let (header, rows) = cursor.next_chunk(view).map_err(Failure::Error)?;
             if keys_max.is_some_and(|keys| rows.len() as i64 > keys) {
                 return Err(Failure::WrongLength);
+            }
+            // Merging the messages would hide these fields.
+            if !cursor.has_ended() && (header.is_some() || rows.more || rows.count != 0) {
+                return Err(Failure::EarlySummary);
             }
             self.begin_message(header, rows);
         }
@@ -202,6 +207,9 @@ fn finish(
         Err(Failure::Error(error)) => Some(format!("it failed with {}", show::error(&error))),
         Err(Failure::Canceled) => Some("it was canceled without cause".to_owned()),
         Err(Failure::WrongLength) => Some("a message has the wrong length".to_owned()),
+        Err(Failure::EarlySummary) => {
+            Some("a message before the last has a header, `more` or `count`".to_owned())
+        }
     };
     if is_compacted {
         cx.count("compacted under a slow read");

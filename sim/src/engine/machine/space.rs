@@ -25,7 +25,7 @@ pub(crate) struct SpaceThread {
     pub(crate) memory: MemoryPressure,
     /// The commands that wait for the disk.
     commands: Vec<SpaceCommand>,
-    pub(super) drops_spare: bool,
+    pub(crate) drops_spare: bool,
     is_scheduled: bool,
 }
 

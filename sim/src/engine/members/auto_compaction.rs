@@ -43,6 +43,14 @@ enum Retention {
 }
 
 impl Retention {
+    /// Returns etcd's interval between two checks.
+    fn interval(self) -> Duration {
+        match self {
+            Self::Revisions(_) => Duration::from_secs(300),
+            Self::Period(period) => period / CHECKS_PER_PERIOD as u32,
+        }
+    }
+
     /// Returns whether compacting a store at `revision` to `target` keeps the right history.
     fn allows(self, samples: &[(Time, i64)], now: Time, revision: i64, target: i64) -> bool {
         match self {
@@ -131,13 +139,18 @@ pub(crate) fn poll(cx: &mut Context, member: MemberId) -> Checked<Option<Call>> 
         sleep_before_compaction(cx, member, remaining);
         return Ok(None);
     }
+    let (retention, interval) = (compactor.retention, compactor.schedule.interval());
+    cx.checks.expect(
+        "contract.retention",
+        interval == retention.interval(),
+        || format!("auto-compaction runs every {interval:?}, with a retention of {retention:?}"),
+    )?;
     let target = leads.then(|| compactor.schedule.due_revision(now, revision));
     let Some(target) = target.flatten() else {
         begin_compaction_interval(cx, member);
         return Ok(None);
     };
     compactor.proposed = Some((cx.now_ns, now, target));
-    let retention = compactor.retention;
     let is_right = retention.allows(&compactor.samples, now, revision, target);
     cx.checks.expect("contract.retention", is_right, || {
         format!(

@@ -111,6 +111,7 @@ impl World {
                 return Ok(());
             }
         }
+        self.check_reactions(member)?;
         let cx = &mut self.cx;
         let ready = cx.drive(member, |it, now_ns| it.finish_step(now_ns, outputs));
         self.serve_watches(member, &ready);

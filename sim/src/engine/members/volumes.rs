@@ -8,16 +8,15 @@ use quorate_core::machine::node::space::Shortage;
 use quorate_core::machine::node::space::plan::SpaceState;
 use quorate_core::primitives::types::MemberId;
 use quorate_core::protocol::interface::MemoryPressure;
-use quorate_core::store::mvcc::Store;
 
 use crate::case::plan::Action;
 use crate::engine::check::client::Condition;
 use crate::engine::check::hooks::Checkers;
 use crate::engine::check::outcome::Checked;
 use crate::engine::check::symptoms::Symptom;
-use crate::engine::check::{exemptions, show};
+use crate::engine::check::{exemptions, reactions, show};
 use crate::engine::world::machine::{Machine, Machines};
-use crate::engine::world::setup::Setup;
+use crate::engine::world::setup::{EMPTY_STORE_BYTES, Setup};
 use crate::engine::world::{Context, World};
 use crate::runtime::disk::SimDisk;
 
@@ -65,14 +64,20 @@ impl World {
         enlarge_trapped_volume(cx, member);
         enlarge_volume_for_quorum(cx, member);
         let machine = &cx.machines[&member];
-        let pressure = pressure(machine, cx.checks.data_bytes_max);
         let (limit, memory) = (
             small_volume(&cx.setup, machine),
             machine.process().space.memory,
         );
+        let on_disk = disk_pressure(machine, cx.checks.data_bytes_max);
+        let pressure = on_disk.max(memory_pressure(memory));
+        // The WAL stays when its cause ends, and can take the space of the checkpoint that it needs.
+        let has_unpurged_wal =
+            on_disk == Pressure::High && (machine.has_unpurged_wal || cannot_purge(cx, member));
         let is_full = machine.disk.is_filled()
             || limit.is_some_and(|it| it < data)
-            || pressure == Pressure::High && (limit.is_some() || cannot_purge(cx, member));
+            || on_disk == Pressure::High && limit.is_some()
+            || has_unpurged_wal;
+        cx.machines[&member].has_unpurged_wal = has_unpurged_wal;
         if is_full || !matches!(memory, MemoryPressure::None | MemoryPressure::Releasable) {
             let condition = if is_full {
                 Condition::FullVolume
@@ -99,6 +104,19 @@ impl World {
         Ok(())
     }
 
+    /// Checks the member's reaction to its space and memory, once the outputs of its step have run.
+    pub(crate) fn check_reactions(&mut self, member: MemberId) -> Checked {
+        let (process, facts) = (self.cx.machines.process(member), &mut self.cx.checks.facts);
+        let (space, status) = (&process.space, process.space_status);
+        if space.memory != MemoryPressure::None || status.shortage.is_some() {
+            reactions::check_memory(facts, member, space.memory, status)?;
+        }
+        if process.pressure == Pressure::None && space.measured.is_some() {
+            reactions::check_ample_space(facts, member, !space.drops_spare)?;
+        }
+        Ok(())
+    }
+
     /// Checks that the member reports a shortage only if it has one.
     pub(crate) fn check_shortage(&mut self, member: MemberId) -> Checked {
         let cx = &mut self.cx;
@@ -121,6 +139,7 @@ impl World {
             || cx.checks.coverage.exempts(
                 is_new
                     && (cx.machines.process(member).is_purging()
+                        || cx.machines[&member].has_unpurged_wal
                         || has_uncommitted_segment(cx, member)),
                 exemptions::UNPURGEABLE_WAL,
             );
@@ -156,16 +175,13 @@ impl World {
 /// Checks that a member does not hold back free space while the quorum needs it. A full volume
 /// explains an outage only once that space is used.
 fn check_quorum_comes_first(cx: &mut Context, member: MemberId, is_aside: bool) -> Checked {
-    use Condition::{BadClock, Overload, Paused, Reconfiguration};
     let members = cx.checks.raft.history.last();
     let is_up = |id: MemberId| cx.machines.get(&id).is_some_and(|it| it.is_up());
-    let is_delayed = |it| cx.holds(it, member);
     let blocks = is_aside
         && members.have_quorum(is_up)
         && !members.have_quorum(|id| id != member && is_up(id))
-        && ![BadClock, Overload, Paused, Reconfiguration]
-            .into_iter()
-            .any(is_delayed);
+        && !cx.has_late_timers(member)
+        && !cx.holds(Condition::Reconfiguration, member);
     let (now_ns, limit_ns) = (cx.now_ns, DETECTION_TIMEOUTS * cx.setup.election_ns());
     let since_ns = &mut cx.machines.process_mut(member).blocks_quorum_ns;
     *since_ns = blocks.then(|| since_ns.unwrap_or(now_ns));
@@ -183,10 +199,16 @@ fn check_quorum_comes_first(cx: &mut Context, member: MemberId, is_aside: bool) 
 fn enlarge_trapped_volume(cx: &mut Context, member: MemberId) {
     let (setup, machine) = (&cx.setup, &cx.machines[&member]);
     let is_due = cx.now_ns > setup.options.safety_ns + 2 * DETECTION_TIMEOUTS * setup.election_ns();
-    if !is_due || !machine.process().space_status.is_stalled {
+    let status = machine.process().space_status;
+    // A member that the quorum needs keeps storing deletes, so it may never stall.
+    let is_stuck =
+        status.is_stalled || machine.has_unpurged_wal && status.state == SpaceState::LastResort;
+    if !is_due || !is_stuck {
         return;
     }
-    let may_rejoin = setup.auto_rejoin && cx.machines.values().all(|it| setup.is_adaptive(it));
+    let may_rejoin = setup.auto_rejoin
+        && cx.machines.values().all(|it| setup.is_adaptive(it))
+        && cx.checks.raft.history.last().have_quorum(|it| it != member);
     let leader = cx.leader().and_then(|it| cx.machines.node(it));
     let needed =
         leader.map_or(0, |it| it.size_bytes()) + machine.disk.bytes_used() + RESERVE_BYTES / 2;
@@ -194,7 +216,7 @@ fn enlarge_trapped_volume(cx: &mut Context, member: MemberId) {
     let cannot_request_snapshot = cx
         .leader()
         .is_some_and(|it| !setup.is_adaptive(&cx.machines[&it]) || !setup.is_adaptive(machine));
-    let is_trapped = small_volume(setup, machine).is_some()
+    let is_trapped = (small_volume(setup, machine).is_some() || machine.has_unpurged_wal)
         && (cannot_request_snapshot || machine.disk.capacity() < Some(needed));
     if is_trapped && !may_rejoin && is_trapped_by_wal(cx, member) {
         let bytes = needed + cx.machines.process(member).node.size_bytes();
@@ -269,7 +291,7 @@ fn data_bytes(machines: &Machines) -> u64 {
 fn small_volume(setup: &Setup, machine: &Machine) -> Option<u64> {
     setup.volumes.iter().find_map(|action| match *action {
         Action::SmallDisks { room, members } if machine.number <= members => {
-            Some(Store::new().size_bytes() + room)
+            Some(*EMPTY_STORE_BYTES + room)
         }
         _ => None,
     })
@@ -310,14 +332,17 @@ fn segment_bytes(machine: &Machine) -> u64 {
     active.max(machine.settings.storage.segment_bytes)
 }
 
-fn pressure(machine: &Machine, data: u64) -> Pressure {
-    let memory = match machine.process().space.memory {
+fn memory_pressure(memory: MemoryPressure) -> Pressure {
+    match memory {
         MemoryPressure::None => Pressure::None,
         MemoryPressure::Releasable => Pressure::Moderate,
         _ => Pressure::High,
-    };
+    }
+}
+
+fn disk_pressure(machine: &Machine, data: u64) -> Pressure {
     let Some(capacity) = machine.disk.capacity() else {
-        return memory;
+        return Pressure::None;
     };
     // The next checkpoint must fit beside the one that is being written.
     let process = machine.process();
@@ -331,9 +356,9 @@ fn pressure(machine: &Machine, data: u64) -> Pressure {
     // An unsynced entry will take space in the WAL and in the next checkpoint.
     let used = machine.disk.bytes_used() + 2 * machine.unsynced_wal_bytes();
     let needed = used + growth + data * 6 / 5 + 2 * segment_bytes(machine) + RESERVE_BYTES;
-    memory.max(match capacity {
+    match capacity {
         _ if capacity < needed => Pressure::High,
         _ if capacity < needed + used => Pressure::Moderate,
         _ => Pressure::None,
-    })
+    }
 }

@@ -18,7 +18,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::decisions::corruption::{Finding, MemberHash, PeerHash};
 use quorate_core::primitives::types::MemberId;
-use quorate_core::store::lease;
 use quorate_proto::etcdserverpb as pb;
 
 use crate::engine::check::client::{Condition, Contract};
@@ -92,7 +91,9 @@ impl Checkers {
     pub(crate) fn new(setup: &Setup) -> Self {
         let ids: Vec<_> = setup.initial_members.iter().map(|it| it.id).collect();
         let options = &setup.options;
-        let ttl_min = lease::Config::new(options.tick, options.election_ticks, false).ttl_min;
+        // etcd's rule. With the core's own value, the model could not tell a wrong one.
+        let shortest = options.tick * (3 * options.election_ticks / 2);
+        let ttl_min = shortest.as_nanos().div_ceil(1_000_000_000) as i64;
         Self {
             setup: setup.clone(),
             facts: Facts::new(),

@@ -111,6 +111,7 @@ const DEFAULTS: &[(&str, &str, &[Module])] = &[
     ("quota.refused", "quota check", &[APPLY, REQUEST]),
     ("quota.space", "quota check", &[APPLY, REQUEST]),
     ("space.exit", "disk space", &[WAL, REPLICA]),
+    ("space.reaction", "shortage handling", &[NODE]),
     ("space.shortage", "disk space", &[POLICY, NODE]),
 
     ("corruption.no-false-alarm", "corruption check", &[CORRUPTION, MVCC, NODE_CORRUPTION]),

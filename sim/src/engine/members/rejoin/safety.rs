@@ -126,6 +126,35 @@ impl Rejoins {
         expect_of(cx, "repair.eviction", member, is_wanted, problem)
     }
 
+    /// Checks that setting aside the files `before` has deleted none that could hold data. Only the
+    /// copy from an earlier rejoin may make way for a new one.
+    pub(super) fn check_files_are_kept(
+        &self,
+        cx: &mut Context,
+        member: MemberId,
+        before: &[String],
+    ) -> Checked {
+        let (machine, attempt) = (&cx.machines[&member], &self.site(cx, member).attempt);
+        let joiner = machine.joiner.as_ref().expect("the member is waiting");
+        let has_data = joiner.request().cause != Cause::Missing;
+        let replaces_copy = has_data && (!attempt.has_set_aside || attempt.has_lost_journal);
+        let after = machine.files();
+        let is_lost = |path: &&String| match path.ends_with(OLD_SUFFIX) {
+            _ if after.contains(path) => false,
+            true => !replaces_copy,
+            false => has_data && !after.contains(&format!("{path}{OLD_SUFFIX}")),
+        };
+        let lost = Vec::from_iter(before.iter().filter(is_lost));
+        let problem = format!("deleted files that it should have kept: {lost:?}");
+        expect_of(
+            cx,
+            Symptom::DeletedLastCopy,
+            member,
+            lost.is_empty(),
+            &problem,
+        )
+    }
+
     pub(super) fn check_set_aside(&mut self, cx: &mut Context, member: MemberId) -> Checked {
         self.check_is_wanted(cx, member, "began to take a place in the cluster")?;
         let site = self.site_mut(cx, member);

@@ -104,6 +104,7 @@ impl Rejoins {
         let responses = std::mem::take(&mut self.site_mut(cx, member).round.1);
         let machine = &mut cx.machines[&member];
         let config = cx.setup.node_config(member, machine, 0);
+        let files = machine.files();
         match machine.on_peer_states(cx.now_ns, responses, config) {
             Err(error) => return on_rejoin_error(cx, member, &error),
             Ok(JoinStep::Bootstrap) => return self.bootstrap(cx, member),
@@ -117,6 +118,7 @@ impl Rejoins {
             }
             Ok(JoinStep::SetAside(reason)) => {
                 cx.note(member, Note::SetsFilesAside, &reason);
+                self.check_files_are_kept(cx, member, &files)?;
                 self.check_set_aside(cx, member)?;
                 if let Err(error) = cx.machines[&member].keep_old_files_if_they_fit() {
                     return on_rejoin_error(cx, member, &error.into());

@@ -1,14 +1,13 @@
 //! Gives a member the files that other versions of etcd leave behind or send as a snapshot.
 
-use quorate_core::files::checkpoint::{self, Contents, DIRECTORY, SnapshotFileWriter, snap};
+use quorate_core::files::checkpoint::{self, Contents, SnapshotFileWriter};
 use quorate_core::machine::replica;
-use quorate_core::primitives::disk::Disk as _;
 use quorate_core::primitives::types::Term;
 use quorate_core::protocol::interface::{Request, SnapshotRecord, Write};
 use quorate_proto::raftpb::{ConfState, Entry, HardState, Message, Snapshot};
 
 use super::administration::{LEARNER, is_serving, succeed};
-use super::tampering::{NO_FAULTS, as_etcd, rewrite_as_etcd};
+use super::tampering::{NO_FAULTS, as_etcd, remove_snap_files, rewrite_as_etcd};
 use super::{Drill, Spare, damage_members, step};
 use crate::engine::check::outcome::Checked;
 use crate::engine::check::symptoms::Symptom;
@@ -114,14 +113,7 @@ impl Drill<'_> {
             "appending to the WAL",
             startup.append_durably(vec![entry, record]),
         )?;
-        for name in spare.disk.list(DIRECTORY).expect(NO_FAULTS) {
-            if snap::is_file_name(&name) {
-                spare
-                    .disk
-                    .remove(&format!("{DIRECTORY}/{name}"))
-                    .expect(NO_FAULTS);
-            }
-        }
+        remove_snap_files(&mut spare.disk);
         let wrong = *self.stream.pick(&[spare.id, LEARNER]);
         rewrite_as_etcd(&mut spare.disk, |contents| {
             contents.consistent_index = index;

@@ -11,6 +11,7 @@ mod damage;
 mod etcd_entries;
 mod etcd_files;
 mod growth;
+mod mismatches;
 mod peer_urls;
 mod salvage;
 mod tampering;
@@ -359,6 +360,9 @@ impl<'a> Drill<'a> {
     }
 
     fn administer(&mut self, solo: &mut Solo) -> Checked {
+        if self.stream.chance(PART_PPM) {
+            self.refuse_mismatched_files(solo)?;
+        }
         if self.stream.chance(PART_PPM) {
             self.downgrade(solo)?;
         }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_core::files::checkpoint::bolt::MemoryFile;
-use quorate_core::files::checkpoint::{self, Contents, DATABASE};
+use quorate_core::files::checkpoint::{self, Contents, DATABASE, DIRECTORY, snap};
 use quorate_core::primitives::disk::{Disk as _, DiskFile as _};
 
 use crate::runtime::disk::SimDisk;
@@ -42,12 +42,10 @@ pub(super) fn truncate(disk: &mut SimDisk, path: &str, length: u64) {
     truncated.expect(NO_FAULTS);
 }
 
-/// Returns the checkpoint `file` without its storage version, as etcd 3.5 and older write it.
-/// `change` can modify the other contents.
-pub(super) fn as_etcd(file: Bytes, change: impl FnOnce(&mut Contents)) -> Bytes {
+/// Returns the checkpoint `file`, after `change` has modified its contents.
+fn changed(file: Bytes, change: impl FnOnce(&mut Contents)) -> Bytes {
     const LOADED_BEFORE: &str = "the drill has loaded this checkpoint before";
     let mut loaded = checkpoint::load(file).expect(LOADED_BEFORE);
-    loaded.contents.storage_version = None;
     change(&mut loaded.contents);
     let rows = loaded.rows.map(|row| row.expect(LOADED_BEFORE));
     let written = checkpoint::write_database(MemoryFile::default(), &loaded.contents, rows);
@@ -56,9 +54,26 @@ pub(super) fn as_etcd(file: Bytes, change: impl FnOnce(&mut Contents)) -> Bytes 
         .expect("a write to memory cannot fail")
 }
 
+/// Returns the checkpoint `file` without its storage version, as etcd 3.5 and older write it.
+/// `change` can modify the other contents.
+pub(super) fn as_etcd(file: Bytes, change: impl FnOnce(&mut Contents)) -> Bytes {
+    changed(file, without_version(change))
+}
+
+fn without_version(change: impl FnOnce(&mut Contents)) -> impl FnOnce(&mut Contents) {
+    |contents| {
+        contents.storage_version = None;
+        change(contents);
+    }
+}
+
 /// Replaces the checkpoint on `disk` with the result of [`as_etcd`].
 pub(super) fn rewrite_as_etcd(disk: &mut SimDisk, change: impl FnOnce(&mut Contents)) {
-    let bytes = as_etcd(
+    rewrite_checkpoint(disk, without_version(change));
+}
+
+pub(super) fn rewrite_checkpoint(disk: &mut SimDisk, change: impl FnOnce(&mut Contents)) {
+    let bytes = changed(
         disk.read_file(DATABASE).expect("the checkpoint exists"),
         change,
     );
@@ -66,4 +81,13 @@ pub(super) fn rewrite_as_etcd(disk: &mut SimDisk, change: impl FnOnce(&mut Conte
     file.write_at(0, &bytes)
         .and_then(|()| file.sync())
         .expect(NO_FAULTS);
+}
+
+pub(super) fn remove_snap_files(disk: &mut SimDisk) {
+    for name in disk.list(DIRECTORY).expect(NO_FAULTS) {
+        if snap::is_file_name(&name) {
+            let path = format!("{DIRECTORY}/{name}");
+            disk.remove(&path).expect(NO_FAULTS);
+        }
+    }
 }

@@ -1,0 +1,65 @@
+//! Puts a checkpoint next to a WAL that it does not belong to, as a wrong copy or restore does.
+//! The member must refuse to start, or it would apply one history on top of another.
+
+use quorate_core::files::checkpoint::{Contents, MemberRecord};
+use quorate_core::primitives::types::MemberId;
+use quorate_core::protocol::interface::Request;
+
+use super::Drill;
+use super::administration::succeed;
+use super::tampering::{remove_snap_files, rewrite_checkpoint};
+use crate::engine::check::outcome::Checked;
+use crate::engine::recovery::solo::Solo;
+
+/// More entries than a sole voter appends by itself after a checkpoint.
+const ENTRIES_AHEAD: u64 = 1000;
+const STRANGER: MemberId = MemberId(1);
+
+type Mismatch = (&'static str, fn(&mut Contents));
+
+const MISMATCHES: [Mismatch; 4] = [
+    ("of another cluster", replace_members),
+    ("from a later term", |it| {
+        it.consistent_index.0 += 1;
+        it.term.0 += 1;
+    }),
+    ("with entries that its WAL never had", |it| {
+        it.consistent_index.0 += ENTRIES_AHEAD;
+    }),
+    ("of etcd 3.5, with later members than its WAL", |it| {
+        it.storage_version = None;
+        it.consistent_index.0 += ENTRIES_AHEAD;
+        it.members.push(stranger());
+        it.conf_state.voters.push(STRANGER.0);
+    }),
+];
+
+impl Drill<'_> {
+    /// `solo` must be the only member of its cluster.
+    pub(super) fn refuse_mismatched_files(&mut self, solo: &mut Solo) -> Checked {
+        succeed("a checkpoint", solo.request(Request::Checkpoint))?;
+        let (origin, change) = *self.stream.pick(&MISMATCHES);
+        let mut spare = self.spare(solo.machine.disk.durable_copy());
+        remove_snap_files(&mut spare.disk);
+        rewrite_checkpoint(&mut spare.disk, change);
+        let is_refused = self.open(&mut spare).is_err();
+        self.expect(
+            is_refused,
+            &format!("a member opened a checkpoint {origin}"),
+        )
+    }
+}
+
+fn replace_members(contents: &mut Contents) {
+    contents.members = vec![stranger()];
+    contents.members_removed.clear();
+    contents.conf_state.voters = vec![STRANGER.0];
+}
+
+fn stranger() -> MemberRecord {
+    MemberRecord {
+        id: STRANGER,
+        peer_urls: vec!["http://stranger:2380".to_owned()],
+        ..MemberRecord::default()
+    }
+}
