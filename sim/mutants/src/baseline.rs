@@ -8,8 +8,8 @@ use std::path::Path;
 
 use serde::Deserialize;
 use serde_json::json;
+use sha2::{Digest as _, Sha256};
 
-use crate::find::hash;
 use crate::io::{error_on, write};
 use crate::simulator::{ProcessExit, Simulator};
 
@@ -17,6 +17,8 @@ use crate::simulator::{ProcessExit, Simulator};
 /// injected code change) is tested. Runs are tried in order of increasing event count. For that
 /// ordering, the event count of a scenario run is divided by this factor.
 const SCENARIO_WEIGHT: u64 = 6;
+/// Each focused suite, and the number of random runs for each of its runs.
+const FOCUSED_SUITES: [(&str, u64); 3] = [("repair", 2), ("backup", 8), ("recover", 8)];
 
 /// The results of all simulator runs on the original code, with no mutant (injected code change)
 /// enabled. Each mutant is later tested by repeating these runs. The shortest run of each scenario
@@ -30,7 +32,7 @@ pub(crate) struct Baseline {
 /// disabled.
 #[derive(Debug, Deserialize)]
 struct Run {
-    /// The seed, followed by the scenario file if there is one.
+    /// The seed, followed by the suite or the scenario file if there is one.
     #[serde(rename = "run")]
     name: String,
     events: u64,
@@ -43,9 +45,9 @@ struct Run {
     different: BTreeSet<u32>,
 }
 
-/// Returns the names of all simulator runs: `seeds` runs with a random configuration, and
-/// `scenario_seeds` runs of each scenario file. A name is the seed, followed by the scenario's path
-/// if there is one.
+/// Returns the names of all simulator runs: `seeds` runs of the random suite, a share of that for
+/// each focused suite, and `scenario_seeds` runs of each scenario file. A name is the seed, followed
+/// by the focused suite or the scenario's path.
 pub(crate) fn runs(root: &Path, seeds: u64, scenario_seeds: u64) -> Result<Vec<String>, String> {
     let directory = root.join("scenarios");
     let entries = fs::read_dir(&directory).map_err(error_on(&directory))?;
@@ -60,7 +62,10 @@ pub(crate) fn runs(root: &Path, seeds: u64, scenario_seeds: u64) -> Result<Vec<S
         let names = names.iter();
         names.map(move |name| format!("{seed} scenarios/{name}"))
     });
-    Ok(random.chain(scenario_runs).collect())
+    let focused = FOCUSED_SUITES.iter().flat_map(|(suite, divisor)| {
+        (0..seeds / divisor).map(move |seed| format!("{seed} {suite}"))
+    });
+    Ok(random.chain(focused).chain(scenario_runs).collect())
 }
 
 impl Baseline {
@@ -73,8 +78,8 @@ impl Baseline {
         file: &Path,
     ) -> Result<Self, String> {
         let binary = fs::read(&simulator.binary).map_err(|error| error.to_string())?;
-        let version = hash(&binary) ^ hash(runs.join("\n").as_bytes());
-        let version = json!({ "version": version }).to_string();
+        let version = Sha256::new_with_prefix(binary).chain_update(runs.join("\n"));
+        let version = json!({ "version": version.finalize().to_vec() }).to_string();
         let cached = fs::read_to_string(file).unwrap_or_default();
         let mut lines = cached.lines();
         if lines.next() == Some(&version) {
@@ -126,9 +131,8 @@ impl Baseline {
 
     fn ordered(mut runs: Vec<Run>) -> Self {
         // Sort shorter runs first. A scenario run is treated as shorter than it is, because it
-        // covers more behavior than a random run of the same length. Only the names of scenario
-        // runs contain a space.
-        let weight = |run: &Run| match run.name.contains(' ') {
+        // covers more behavior than a random run of the same length.
+        let weight = |run: &Run| match run.name.ends_with(".toml") {
             true => run.events / SCENARIO_WEIGHT,
             false => run.events,
         };
@@ -174,13 +178,22 @@ mod tests {
 
     #[test]
     fn every_scenario_is_tried_before_any_is_tried_again() {
-        let runs = [("7", 1), ("0 a", 20), ("1 a", 10), ("0 b", 100)].map(|(name, events)| Run {
+        let runs = [
+            ("7", 1),
+            ("0 a.toml", 20),
+            ("1 a.toml", 10),
+            ("0 b.toml", 100),
+        ]
+        .map(|(name, events)| Run {
             name: name.to_owned(),
             events,
             same: BTreeSet::new(),
             different: BTreeSet::from([3]),
         });
         let baseline = Baseline::ordered(runs.into());
-        assert_eq!(baseline.affected_runs(3, 120), (vec!["1 a", "0 b", "7"], 4));
+        assert_eq!(
+            baseline.affected_runs(3, 120),
+            (vec!["1 a.toml", "0 b.toml", "7"], 4)
+        );
     }
 }

@@ -12,19 +12,15 @@ use serde_json::Value;
 
 use crate::find::Mutant;
 use crate::io::{error_on, files_in, read, write};
+use crate::sample::{Rejected, Sample};
 
 /// The file that maps mutant names to their numbers in the most recent build.
 const NUMBERS_FILE: &str = "numbers.json";
-/// The file that lists the mutants (injected code changes) that caused compile errors. It is a JSON
-/// map from mutant name to a boolean:
-///
-/// - `true`: the mutated code itself does not compile.
-/// - `false`: the cause might be only `Mutant::differs`, an optional expression that detects when
-///   the mutant changes behavior. Later builds include the mutant but omit that expression.
+/// The file that remembers the [`Rejected`] mutants, so that later builds avoid them.
 const REJECTED_FILE: &str = "refused.json";
-/// The maximum number of compile attempts. Each failed attempt drops the mutants that caused
+/// The maximum number of compile attempts. Each failed attempt replaces the mutants that caused
 /// errors.
-const ATTEMPTS_MAX: usize = 12;
+const ATTEMPTS_MAX: usize = 24;
 
 /// A copy of the workspace in `target/mutants`.
 pub(crate) struct SourceCopy {
@@ -59,58 +55,54 @@ impl SourceCopy {
         write(&directory.join("Cargo.toml"), &manifest)
     }
 
-    /// Inserts the mutants (small code changes) into the source code, builds the simulator and
-    /// returns the path of the binary.
+    /// Returns the mutants of `sample`, without those that earlier builds could not compile.
+    pub(crate) fn draw(&self, sample: &Sample) -> Vec<Mutant> {
+        sample.draw(&self.rejected())
+    }
+
+    /// Builds the simulator with the mutants of `sample`, and returns them.
     ///
-    /// If a mutant does not compile, the build is retried without that mutant's `Mutant::differs`,
-    /// an optional expression that detects whether the mutant changes behavior. A mutant that still
-    /// does not compile is removed from `mutants`. Both kinds of compile failure are saved in
-    /// `REJECTED_FILE`, so that later builds avoid them.
-    pub(crate) fn build(&self, mutants: &mut Vec<Mutant>) -> Result<PathBuf, String> {
-        let files: BTreeSet<_> = mutants.iter().map(|mutant| mutant.file.clone()).collect();
-        self.refresh(&files)?;
-        let mut rejected: BTreeMap<String, bool> =
-            self.load_json(REJECTED_FILE).unwrap_or_default();
-        mutants.retain_mut(|mutant| {
-            let known = rejected.get(&mutant.name());
-            mutant.differs = mutant.differs.take().filter(|_| known.is_none());
-            known != Some(&true)
-        });
+    /// A mutant that does not compile is tried again without its `Mutant::differs`, and then
+    /// replaced.
+    pub(crate) fn build(&self, sample: &Sample) -> Result<Vec<Mutant>, String> {
+        let mut rejected = self.rejected();
         for _ in 0..ATTEMPTS_MAX {
-            self.insert_mutants(&files, mutants)?;
+            let mutants = sample.draw(&rejected);
+            let files: BTreeSet<_> = mutants.iter().map(|mutant| mutant.file.clone()).collect();
+            self.refresh(&files)?;
+            self.insert_mutants(&files, &mutants)?;
             let broken = self.cargo(&["check", "--package", "quorate-core"])?;
             if broken.is_empty() {
                 self.cargo(&["build", "--release", "--package", "quorate-sim"])?;
                 let numbers = mutants.iter().map(|it| (it.name(), it.number));
                 self.save_json(NUMBERS_FILE, &numbers.collect::<BTreeMap<_, _>>())?;
-                self.save_json(REJECTED_FILE, &rejected)?;
-                return Ok(self.binary_path());
+                return Ok(mutants);
             }
-            mutants.retain_mut(|mutant| {
-                let is_broken = broken.contains(&mutant.number);
-                let keep = !is_broken || mutant.differs.take().is_some();
-                if is_broken {
-                    rejected.insert(mutant.name(), !keep);
-                }
-                keep
-            });
+            for mutant in mutants.iter().filter(|it| broken.contains(&it.number)) {
+                rejected.insert(mutant.name(), mutant.differs.is_none());
+            }
+            self.save_json(REJECTED_FILE, &rejected)?;
         }
-        Err("the mutated source still does not compile after dropping the mutants that caused errors".to_owned())
+        Err("the mutated source still does not compile after replacing the mutants that caused errors".to_owned())
     }
 
-    /// Returns the path of the most recently built simulator, and updates `mutants` to match that
-    /// binary. Mutants that were not compiled into the binary are removed. Each remaining mutant
-    /// gets the number that enables it in the binary.
-    pub(crate) fn last_build(&self, mutants: &mut Vec<Mutant>) -> Result<PathBuf, String> {
-        let Ok(numbers) = self.load_json::<BTreeMap<String, u32>>(NUMBERS_FILE) else {
-            return Ok(self.binary_path());
+    /// Returns those mutants of `sample` that the most recent build contains, with their numbers in
+    /// that build.
+    pub(crate) fn last_build(&self, sample: &Sample) -> Result<Vec<Mutant>, String> {
+        let numbers: BTreeMap<String, u32> = self.load_json(NUMBERS_FILE)?;
+        let renumbered = |mutant: Mutant| {
+            let number = *numbers.get(&mutant.name())?;
+            Some(Mutant { number, ..mutant })
         };
-        mutants.retain_mut(|mutant| {
-            let number = numbers.get(&mutant.name());
-            mutant.number = number.copied().unwrap_or_default();
-            number.is_some()
-        });
-        Ok(self.binary_path())
+        Ok(self
+            .draw(sample)
+            .into_iter()
+            .filter_map(renumbered)
+            .collect())
+    }
+
+    fn rejected(&self) -> Rejected {
+        self.load_json(REJECTED_FILE).unwrap_or_default()
     }
 
     fn load_json<T: DeserializeOwned>(&self, name: &str) -> Result<T, String> {
@@ -123,7 +115,7 @@ impl SourceCopy {
         write(&self.directory.join(name), text)
     }
 
-    fn binary_path(&self) -> PathBuf {
+    pub(crate) fn binary_path(&self) -> PathBuf {
         self.target().join("release/quorate-sim")
     }
 

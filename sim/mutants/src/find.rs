@@ -46,9 +46,8 @@ impl Mutant {
         format!("core/src/{}:{}", self.file.display(), self.line)
     }
 
-    /// Returns the name that identifies this mutant in the results file and in `accepted.toml`. The
-    /// latter lists the mutants that are expected to go undetected. The name contains no line
-    /// number, so it stays the same when unrelated code is edited.
+    /// Returns the name that identifies this mutant in the results file and in `equivalent.toml`. It
+    /// contains no line number, so it stays the same when unrelated code is edited.
     pub(crate) fn name(&self) -> String {
         let line = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
         let (file, function, from) = (self.file.display(), &self.function, line(&self.from));
@@ -63,18 +62,11 @@ impl Mutant {
         format!("{file} {function}: {change}{repetition}")
     }
 
-    /// Returns a pseudorandom sort key that depends only on the mutant's name.
-    fn sample_key(&self) -> u64 {
-        let hash = hash(self.name().as_bytes());
-        (hash ^ (hash >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9)
+    /// Returns the layer of the core that contains this mutant, such as `store`.
+    pub(crate) fn layer(&self) -> String {
+        let first = self.file.iter().next().unwrap_or_default();
+        first.to_string_lossy().into_owned()
     }
-}
-
-/// Returns the 64-bit FNV-1a hash of `bytes`.
-pub(crate) fn hash(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
-    })
 }
 
 impl fmt::Display for Mutant {
@@ -119,19 +111,6 @@ pub(crate) fn sources(root: &Path) -> Result<Vec<(PathBuf, String)>, String> {
     files.retain(|file| file.extension().is_some_and(|it| it == "rs") && !excludes_file(file));
     let with_text = |file| read(&directory.join(&file)).map(|text| (file, text));
     files.into_iter().map(with_text).collect()
-}
-
-/// Returns a deterministic sample of `count` mutants, numbered in source order.
-pub(crate) fn sample(mut all: Vec<Mutant>, count: usize) -> Vec<Mutant> {
-    all.sort_by_cached_key(Mutant::sample_key);
-    all.truncate(count);
-    all.sort_by(|a, b| {
-        (&a.file, a.range.start, b.range.end).cmp(&(&b.file, b.range.start, a.range.end))
-    });
-    for (number, mutant) in (0..).zip(&mut all) {
-        mutant.number = number;
-    }
-    all
 }
 
 pub(crate) fn in_file(file: &Path, text: &str) -> Result<Vec<Mutant>, String> {

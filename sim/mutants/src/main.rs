@@ -15,13 +15,14 @@
 //! mutant at run time, which costs one comparison.
 #![forbid(unsafe_code)]
 
-mod accepted;
 mod baseline;
 mod copy;
+mod equivalent;
 mod exclusions;
 mod find;
 mod io;
 mod results;
+mod sample;
 mod side_effects;
 mod simulator;
 mod table;
@@ -32,13 +33,15 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-use accepted::Accepted;
 use baseline::Baseline;
 use copy::SourceCopy;
+use equivalent::Equivalent;
 use find::Mutant;
 use io::emit;
 use results::{Outcome, Results};
+use sample::Sample;
 use simulator::Simulator;
+use table::Tested;
 use tester::MutantTester;
 
 /// Mutation testing for the simulator. Makes hundreds of small changes to Quorate's core, one at a
@@ -46,8 +49,11 @@ use tester::MutantTester;
 #[derive(Debug, Parser)]
 #[command(name = "quorate-mutants", version)]
 struct Arguments {
-    /// Number of mutants to sample. The same source always gives the same sample.
-    #[arg(long, value_name = "N", default_value_t = 430)]
+    /// Seed from which the sample of mutants is drawn.
+    #[arg(long, value_name = "SEED", default_value_t = 1)]
+    sample: u64,
+    /// Number of mutants to sample.
+    #[arg(long, value_name = "N", default_value_t = 200)]
     count: usize,
     /// Number of random seeds to search.
     #[arg(long, value_name = "N", default_value_t = 400, value_parser = clap::value_parser!(u64).range(1..))]
@@ -82,8 +88,9 @@ struct Arguments {
     root: PathBuf,
 }
 
-/// The highest percentage of surviving mutants for which the tool still exits with 0.
-const SURVIVORS_PERCENT_MAX: usize = 5;
+/// The tool fails if it kills a lower percentage. A fresh sample has equivalent mutants that are not
+/// listed, so this is the share in `testing.md`, less three standard deviations of a sample of 200.
+const KILLED_PERCENT_MIN: usize = 60;
 
 /// The root of the workspace, for the unit tests that check this tool's lists of paths and names
 /// against `core/src`.
@@ -104,53 +111,47 @@ fn main() -> ExitCode {
 fn run(arguments: &Arguments) -> Result<bool, String> {
     let all = find::all(&arguments.root)?;
     let possible = all.len();
-    let accepted = Accepted::read(&arguments.root, &all)?;
-    let mut mutants = find::sample(all, arguments.count);
+    let equivalent = Equivalent::read(&arguments.root, &all)?;
+    let sample = Sample::new(all, arguments.sample, arguments.count);
+    let copy = SourceCopy::new(&arguments.root)?;
+    let mut mutants = copy.draw(&sample);
     if arguments.list {
         mutants.iter().for_each(emit);
         let count = mutants.len();
         emit(format_args!("{count} of {possible} possible mutants"));
         return Ok(true);
     }
-    let copy = SourceCopy::new(&arguments.root)?;
     let mut results = Results::open(&copy.directory.join("results.jsonl"))?;
     if !arguments.known {
-        let binary = match arguments.built {
-            true => copy.last_build(&mut mutants)?,
-            false => copy.build(&mut mutants)?,
+        mutants = match arguments.built {
+            true => copy.last_build(&sample)?,
+            false => copy.build(&sample)?,
         };
         let should_test = |mutant: &&Mutant| {
-            let name = mutant.name();
-            let is_killed = results.get(&name).is_some_and(Outcome::is_killed);
-            accepted.reason(&name).is_none()
-                && (arguments.again || !is_killed)
-                && arguments.is_selected(&mutant.location())
+            let is_killed = results.get(&mutant.name()).is_some_and(Outcome::is_killed);
+            (arguments.again || !is_killed) && arguments.is_selected(&mutant.location())
         };
         let selected: Vec<_> = mutants.iter().filter(should_test).collect();
-        test_mutants(arguments, &copy, binary, &selected, &mut results)?;
+        test_mutants(arguments, &copy, &selected, &mut results)?;
     }
-    let (mut outcomes, mut expected_survivors) = (Vec::new(), Vec::new());
-    for mutant in &mutants {
+    let tested = mutants.iter().filter_map(|mutant| {
         let name = mutant.name();
-        match accepted.reason(&name) {
-            Some(reason) => expected_survivors.push((mutant, reason)),
-            None => outcomes.extend(results.get(&name).map(|outcome| (mutant, outcome))),
-        }
-    }
-    table::print(&outcomes, &expected_survivors);
-    let total = outcomes.len();
-    let killed = outcomes.iter().filter(|(_, it)| it.is_killed()).count();
-    let percent = killed as f64 * 100.0 / total.max(1) as f64;
-    emit(format_args!(
-        "{killed} of {total} mutants killed ({percent:.1}%)"
-    ));
-    Ok((total - killed) * 100 <= total * SURVIVORS_PERCENT_MAX)
+        Some(Tested {
+            mutant,
+            outcome: results.get(&name)?,
+            equivalence: equivalent.reason(&name),
+        })
+    });
+    let tested: Vec<_> = tested.collect();
+    table::print(&tested);
+    table::check_equivalence(&tested)?;
+    let killed = tested.iter().filter(|it| it.outcome.is_killed()).count();
+    Ok(killed > 0 && killed * 100 >= tested.len() * KILLED_PERCENT_MIN)
 }
 
 fn test_mutants(
     arguments: &Arguments,
     copy: &SourceCopy,
-    binary: PathBuf,
     selected: &[&Mutant],
     results: &mut Results,
 ) -> Result<(), String> {
@@ -158,6 +159,7 @@ fn test_mutants(
     let jobs = arguments.jobs.unwrap_or(cores).max(1);
     let root = arguments.root.clone();
     let runs = baseline::runs(&root, arguments.seeds, arguments.scenario_seeds)?;
+    let binary = copy.binary_path();
     let simulator = Simulator { binary, root };
     let cache = copy.directory.join("survey.jsonl");
     let tester = MutantTester {

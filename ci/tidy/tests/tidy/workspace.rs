@@ -42,7 +42,7 @@ fn dependencies_point_down() {
         ("sim-search", "etcd-cli"),
         ("sim", "client sim-search backup etcd-cli core proto"),
         ("model", "core proto"),
-        ("mutants", ""),
+        ("mutants", "etcd-cli"),
         ("sim-threads", "sim-search core proto"),
         ("sim-chaos", "sim-search sim testkit net client core proto"),
         ("sim-clients", "sim net client core proto"),

@@ -1,5 +1,5 @@
-//! The allowlist for mutation testing. It lists the mutants (injected code changes) that the
-//! simulator cannot detect, and explains why for each one.
+//! The list of equivalent mutants, which behave like the original code, so that no test can detect
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -8,17 +8,16 @@ use serde::Deserialize;
 
 use crate::find::Mutant;
 
-/// The path of the allowlist, relative to the workspace root.
-const FILE: &str = "sim/mutants/accepted.toml";
+/// The path of the list, relative to the workspace root.
+const FILE: &str = "sim/mutants/equivalent.toml";
 
-/// The allowlist of mutants (injected code changes) that the simulator cannot detect. Maps each
-/// mutant's name to the reason why it goes undetected.
+/// The reason why each listed mutant is equivalent, by its name.
 #[derive(Debug)]
-pub(crate) struct Accepted(BTreeMap<String, String>);
+pub(crate) struct Equivalent(BTreeMap<String, String>);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct AcceptedFile {
+struct File {
     because: Vec<ReasonGroup>,
 }
 
@@ -29,17 +28,15 @@ struct ReasonGroup {
     mutants: Vec<String>,
 }
 
-impl Accepted {
-    /// Reads the allowlist of mutants that the simulator cannot detect. `all` lists every possible
-    /// mutant. Fails if the allowlist names a mutant that is not in `all`, which means that the
-    /// source code has changed since the name was added.
+impl Equivalent {
+    /// Reads the list. Fails if it names a mutant that is not in `all`, because its code has changed.
     pub(crate) fn read(root: &Path, all: &[Mutant]) -> Result<Self, String> {
         let text = std::fs::read_to_string(root.join(FILE)).map_err(|e| format!("{FILE}: {e}"))?;
         Self::parse(&text, all).map_err(|error| format!("{FILE}: {error}"))
     }
 
     fn parse(text: &str, all: &[Mutant]) -> Result<Self, String> {
-        let list: AcceptedFile = toml::from_str(text).map_err(|error| error.to_string())?;
+        let list: File = toml::from_str(text).map_err(|error| error.to_string())?;
         let mut reasons = BTreeMap::new();
         for ReasonGroup { reason, mutants } in list.because {
             for name in mutants {
@@ -53,7 +50,7 @@ impl Accepted {
         let stale: String = stale.map(|name| format!("\n{name}")).collect();
         if !stale.is_empty() {
             return Err(format!(
-                "these accepted mutants no longer exist in the source; update or remove them:{stale}"
+                "these mutants no longer exist in the source; update or remove them:{stale}"
             ));
         }
         Ok(Self(reasons))
@@ -70,9 +67,9 @@ mod tests {
     use crate::find::{self, in_file};
 
     #[test]
-    fn every_accepted_mutant_exists_in_the_core() {
+    fn every_listed_mutant_exists_in_the_core() {
         let root = Path::new(crate::WORKSPACE);
-        if let Err(error) = Accepted::read(root, &find::all(root).unwrap()) {
+        if let Err(error) = Equivalent::read(root, &find::all(root).unwrap()) {
             panic!("{error}");
         }
     }
@@ -82,11 +79,11 @@ mod tests {
         let all = in_file(Path::new("x.rs"), "fn f(a: u64) -> bool { a < 2 }").unwrap();
         let list = |names: &str| format!("[[because]]\nreason = 'r'\nmutants = [{names}]");
         let name = "'x.rs f: `a < 2` -> `(a) <= (2)`'";
-        let accepted = Accepted::parse(&list(name), &all).unwrap();
-        assert_eq!(accepted.reason(&all[0].name()), Some("r"));
-        let stale = Accepted::parse(&list("'x.rs f: `a < 3` -> `(a) <= (3)`'"), &all);
+        let listed = Equivalent::parse(&list(name), &all).unwrap();
+        assert_eq!(listed.reason(&all[0].name()), Some("r"));
+        let stale = Equivalent::parse(&list("'x.rs f: `a < 3` -> `(a) <= (3)`'"), &all);
         assert!(stale.unwrap_err().contains("a < 3"));
-        let twice = Accepted::parse(&list(&format!("{name}, {name}")), &all);
+        let twice = Equivalent::parse(&list(&format!("{name}, {name}")), &all);
         assert!(twice.unwrap_err().contains("twice"));
     }
 }
