@@ -20,7 +20,7 @@ use crate::monitor::CATCH_UP;
 use crate::requests::Submission;
 use crate::timeline::Location;
 use crate::world::{self, Hooks, World};
-use crate::{durability, leaks, replication, threads};
+use crate::{durability, leaks, threads, windows};
 
 /// The kinds of event in the trace.
 const OPENED: u64 = 1;
@@ -214,7 +214,7 @@ impl Director for Hooks {
                     Output::Write(write) => on_write_request(world, machine, id, write),
                     Output::Send { to, message } if !message.entries.is_empty() => {
                         if let Some(follower) = world.machine_of(to.0) {
-                            replication::on_send(world, follower, message);
+                            windows::on_send(world, follower, message);
                         }
                         world.requests.on_send(submission(world, machine), message);
                     }

@@ -39,6 +39,8 @@ pub(crate) struct Member {
     pub(crate) promises: Promises,
     /// The highest index that a leader has sent to this machine in an append.
     pub(crate) sent_index: u64,
+    /// Since when every read permit has been taken.
+    pub(crate) reads_full_since: Option<Duration>,
     pub(crate) checkpoints: u64,
     /// The injected errors since the last complete checkpoint or snapshot.
     pub(crate) failed_checkpoints: u64,

@@ -15,7 +15,7 @@ use crate::partitions::{BACKOFF_MAX, Links};
 use crate::repairs::{ActiveFaults, Repair};
 use crate::wait::Wait;
 use crate::world::{self, RECOVERY, World};
-use crate::{operator, shortages};
+use crate::{operator, shortages, windows};
 
 /// The time that a process needs for the work that has piled up during a fault.
 pub(crate) const CATCH_UP: Duration = Duration::from_millis(500);
@@ -31,6 +31,7 @@ pub(crate) fn observe(cluster: &Cluster, active: &ActiveFaults) {
         }
         report_machines(world, cluster, active.partitions.blocked());
         shortages::report(world);
+        windows::report_reads(world);
         observe_outages(world)
     });
     // During an outage, nothing was owed.

@@ -238,7 +238,8 @@ pub(crate) fn close_old_urls() {
             }
         }
         if world.features.closes_old_urls && network::reset(|_, to| world.is_closed(to)) > 0 {
-            world.hold(Condition::Reconfiguration, Scope::Cluster, world::RECOVERY);
+            // A reset loses the proposals in flight, whatever its reason.
+            world.hold(Condition::MessageLoss, Scope::Cluster, world::RECOVERY);
         }
     });
 }
