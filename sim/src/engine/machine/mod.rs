@@ -72,7 +72,7 @@ pub(crate) struct Machine<S, E> {
     pub(crate) failed_initial_check: bool,
     /// Whether the disk may lack files that the member wrote under its current ID.
     pub(crate) has_lost_files: bool,
-    /// Whether the volume has been nearly full ever since a fault kept the WAL from being purged.
+    /// Whether the volume has been nearly full ever since damage kept the WAL from being purged.
     pub(crate) has_unpurged_wal: bool,
     /// Whether the member reads values from files, whatever the seed.
     pub(crate) offloads: bool,

@@ -70,12 +70,12 @@ impl World {
         );
         let on_disk = disk_pressure(machine, cx.checks.data_bytes_max);
         let pressure = on_disk.max(memory_pressure(memory));
-        // The WAL stays when its cause ends, and can take the space of the checkpoint that it needs.
-        let has_unpurged_wal =
-            on_disk == Pressure::High && (machine.has_unpurged_wal || cannot_purge(cx, member));
+        // Damage fails every checkpoint. The WAL stays after the repair, and can take their space.
+        let has_unpurged_wal = on_disk == Pressure::High
+            && (machine.has_unpurged_wal || cx.holds(Condition::Damage, member));
         let is_full = machine.disk.is_filled()
             || limit.is_some_and(|it| it < data)
-            || on_disk == Pressure::High && limit.is_some()
+            || on_disk == Pressure::High && (limit.is_some() || cannot_purge(cx, member))
             || has_unpurged_wal;
         cx.machines[&member].has_unpurged_wal = has_unpurged_wal;
         if is_full || !matches!(memory, MemoryPressure::None | MemoryPressure::Releasable) {
@@ -195,7 +195,8 @@ fn check_quorum_comes_first(cx: &mut Context, member: MemberId, is_aside: bool) 
 }
 
 /// Follows the runbook for a member that stays full after the faults, because the WAL that it stored
-/// for the quorum leaves no space for a snapshot. With health reports, `--auto-rejoin` must do that.
+/// for the quorum leaves no space for a snapshot. With health reports, `--auto-rejoin` must do that,
+/// unless the other voters are too few for a quorum.
 fn enlarge_trapped_volume(cx: &mut Context, member: MemberId) {
     let (setup, machine) = (&cx.setup, &cx.machines[&member]);
     let is_due = cx.now_ns > setup.options.safety_ns + 2 * DETECTION_TIMEOUTS * setup.election_ns();

@@ -11,6 +11,8 @@ const PEERS_MAX: usize = 64;
 pub(super) struct Peers {
     own_urls: Vec<String>,
     peers: Vec<Peer>,
+    /// Whether a peer has ever listed this member as one that has run.
+    has_run: bool,
 }
 
 #[derive(Debug)]
@@ -35,6 +37,7 @@ impl Peers {
         Self {
             own_urls,
             peers: Vec::new(),
+            has_run: false,
         }
     }
 
@@ -71,6 +74,8 @@ impl Peers {
             peer.has_checked_peers |= has_checked_peers;
             peer.state = state;
         }
+        let lists_run = |peer| self.own_entry(peer).is_some_and(|member| member.has_run);
+        self.has_run = self.has_run || self.running().any(lists_run);
         let listed = self.running().flat_map(|peer| &peer.members);
         let listed: Vec<_> = listed.map(|member| member.peer_urls.clone()).collect();
         listed.iter().for_each(|urls| self.add(urls));
@@ -121,12 +126,8 @@ impl Peers {
         unconfirmed
     }
 
-    /// Returns a peer that has no history, and is still checking that its own peers have none. Once
-    /// the cluster has data, that check can no longer succeed.
+    /// Returns a peer that has no history, and is still checking that its own peers have none.
     pub(super) fn still_checking(&self) -> Option<&str> {
-        if self.has_seen_data() {
-            return None;
-        }
         let mut peers = self.peers.iter();
         let peer = peers.find(|it| it.was_pristine && !it.has_checked_peers)?;
         Some(&peer.urls[0])
@@ -135,21 +136,15 @@ impl Peers {
     /// Returns whether this member must ask a leader for its place, because a cluster with data
     /// exists or existed, and may be older than this process.
     pub(super) fn has_history(&self) -> bool {
-        let has_run = |peer| self.own_entry(peer).is_some_and(|member| member.has_run);
-        self.running().any(has_run)
-            || self.has_seen_data() && !self.unconfirmed().is_empty()
-            || self
-                .peers
-                .iter()
-                .any(|it| it.has_responded && !it.was_pristine)
+        let predates = |it: &Peer| it.has_responded && !it.was_pristine;
+        // Once the cluster has data, no peer will confirm that it has none.
+        let is_too_late = self.peers.iter().any(|it| it.had_data)
+            && (!self.unconfirmed().is_empty() || self.still_checking().is_some());
+        self.has_run || self.peers.iter().any(predates) || is_too_late
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.peers.is_empty()
-    }
-
-    fn has_seen_data(&self) -> bool {
-        self.peers.iter().any(|it| it.had_data)
     }
 
     fn state_of(&self, member: &ListedMember) -> Option<&PeerState> {

@@ -127,21 +127,30 @@ fn running_without_m1(verdict: Verdict) -> Option<PeerState> {
 }
 
 #[test]
-fn a_late_initial_member_does_not_wait_for_a_check_that_cannot_succeed() {
-    let (m1, m3) = (&mut empty(1), Some(empty(3).state()));
-    let step = poll(m1, 5, [checked(2), m3.clone()]);
-    assert_starts(&step, "wait: http://m3:2380 has not reached");
-    let m2 = running_without_m1(Verdict::NotLeader);
-    assert_eq!(poll(m1, 6, [m2, m3]), "bootstrap");
+fn a_late_initial_member_asks_the_leader_if_a_peer_has_not_confirmed() {
+    for m3 in [None, Some(empty(3).state())] {
+        let m1 = &mut empty(1);
+        assert_starts(&poll(m1, 5, [checked(2), m3.clone()]), "wait: http://m3");
+        let (old, is_voter) = (1, true);
+        let m2 = running_without_m1(Verdict::Ready { old, is_voter });
+        assert_starts(&poll(m1, 6, [m2, m3]), "set aside");
+    }
 }
 
 #[test]
-fn a_late_initial_member_asks_the_leader_if_a_peer_stays_silent() {
+fn a_member_that_only_listened_for_longer_keeps_its_initial_id() {
     let m1 = &mut empty(1);
-    assert_starts(&poll(m1, 5, [checked(2), None]), "wait: http://m3:2380");
-    let (old, is_voter) = (1, true);
-    let m2 = running_without_m1(Verdict::Ready { old, is_voter });
-    assert_starts(&poll(m1, 6, [m2, None]), "set aside");
+    assert_starts(&poll(m1, 0, [checked(2), checked(3)]), "wait: listening");
+    let peer = || running_without_m1(Verdict::NotLeader);
+    assert_eq!(poll(m1, 1, [peer(), peer()]), "bootstrap");
+}
+
+#[test]
+fn a_member_remembers_that_a_peer_with_a_remounted_volume_knew_it() {
+    let m1 = &mut empty(1);
+    assert_starts(&poll(m1, 0, [checked(2), checked(3)]), "wait: listening");
+    assert_starts(&poll(m1, 1, [running(Verdict::NotLeader), None]), "wait");
+    assert_starts(&poll(m1, 2, [None, None]), "wait: no member with data");
 }
 
 #[test]

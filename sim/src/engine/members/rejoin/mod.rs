@@ -87,6 +87,8 @@ struct Attempt {
     /// Whether a journal was written and then lost to a fault.
     has_lost_journal: bool,
     has_set_aside: bool,
+    /// Whether the joiner's process has learned from a peer that its member has run before.
+    knows_of_earlier_run: bool,
     /// The files in the data directory when the member stopped using it.
     files: Vec<String>,
     /// The members whose disks proved that the cluster exists when the joiner started.

@@ -26,6 +26,8 @@ pub(crate) struct Query {
     position: usize,
     request: RejoinRequest,
     stage: Stage,
+    /// Whether the peer lists the joiner's member as one that has run.
+    shows_earlier_run: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -58,6 +60,7 @@ impl Rejoins {
                 position,
                 request: request.clone(),
                 stage: Stage::Request,
+                shows_earlier_run: false,
             };
             if cx.is_injecting_faults && self.stream.chance(network.repeat_ppm) {
                 let after_ns = self.stream.with_tail(DUPLICATE_DELAY_NS);
@@ -97,12 +100,14 @@ impl Rejoins {
         let [from, to] = [query.from, query.to].map(|it| self.site(cx, it).own.id);
         let is_at_address = match query.stage {
             Stage::Response(state) => {
-                let (round, responses) = &mut self.site_mut(cx, from).round;
+                let site = self.site_mut(cx, from);
+                let (round, responses) = &mut site.round;
                 if let Some(slot) = responses
                     .get_mut(query.position)
                     .filter(|_| *round == query.round)
                 {
                     *slot = Some(*state);
+                    site.attempt.knows_of_earlier_run |= query.shows_earlier_run;
                 }
                 return Ok(());
             }
@@ -123,7 +128,7 @@ impl Rejoins {
     }
 
     /// Lets the query's receiver handle it, unless that is down or paused.
-    fn serve_joiner(&mut self, cx: &mut Context, query: Query, is_at_address: bool) -> Checked {
+    fn serve_joiner(&mut self, cx: &mut Context, mut query: Query, is_at_address: bool) -> Checked {
         let [from, to] = [query.from, query.to].map(|it| self.site(cx, it).own.id);
         if let Some(joiner) = &mut cx.machines[&to].joiner {
             joiner.on_request(&query.request);
@@ -136,6 +141,10 @@ impl Rejoins {
         };
         let before = node.status();
         self.on_request_served(cx, from, to, &before.members);
+        query.shows_earlier_run = before
+            .members
+            .iter()
+            .any(|it| self.member_at(&it.peer_urls) == Some(from) && !it.client_urls.is_empty());
         if self.site(cx, to).lacks_protocol {
             let state = PeerState::unsupported(cx.setup.cluster, &before.members);
             self.respond(cx, query, Box::new(state));

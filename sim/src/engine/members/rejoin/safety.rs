@@ -54,6 +54,7 @@ impl Rejoins {
         let is_unreadable = cause == Journal::from_bytes(&[]).cause();
         attempt.has_lost_journal |= is_unreadable || attempt.has_set_aside && !has_journal;
         attempt.holders = holders;
+        attempt.knows_of_earlier_run = false;
         if !has_journal || matches!(site.data, Data::InUse | Data::Forked | Data::Restored) {
             attempt.files = files;
         } else {
@@ -206,6 +207,9 @@ impl Rejoins {
         member: MemberId,
         is_fork: bool,
     ) -> Checked<bool> {
+        let is_unaware = !self.site(cx, member).attempt.knows_of_earlier_run;
+        let problem = "bootstrapped a cluster, although a peer had shown that it has run in one";
+        expect_of(cx, "repair.one-cluster", member, is_unaware, problem)?;
         let joiner = cx.machines[&member]
             .joiner
             .as_ref()

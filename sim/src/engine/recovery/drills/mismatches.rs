@@ -39,14 +39,20 @@ impl Drill<'_> {
     pub(super) fn refuse_mismatched_files(&mut self, solo: &mut Solo) -> Checked {
         succeed("a checkpoint", solo.request(Request::Checkpoint))?;
         let (origin, change) = *self.stream.pick(&MISMATCHES);
-        let mut spare = self.spare(solo.machine.disk.durable_copy());
-        remove_snap_files(&mut spare.disk);
-        rewrite_checkpoint(&mut spare.disk, change);
-        let is_refused = self.open(&mut spare).is_err();
+        // The unchanged copy shows that only the change is refused.
+        self.open_rewritten(solo, |_| {})?;
+        let is_refused = self.open_rewritten(solo, change).is_err();
         self.expect(
             is_refused,
             &format!("a member opened a checkpoint {origin}"),
         )
+    }
+
+    fn open_rewritten(&self, solo: &Solo, change: fn(&mut Contents)) -> Checked {
+        let mut spare = self.spare(solo.machine.disk.durable_copy());
+        remove_snap_files(&mut spare.disk);
+        rewrite_checkpoint(&mut spare.disk, change);
+        self.open(&mut spare).map(drop)
     }
 }
 
