@@ -33,6 +33,9 @@ use crate::scenario::coverage::ArmedFault;
 use alteration::{alter_rows, replace_checkpoint};
 use state::{FaultStage, Faults};
 
+/// The share of failed fsyncs that hit a directory, in parts per million.
+const DIRECTORY_SYNC_PPM: u32 = 250_000;
+
 /// The delay before the simulator retries a fault that corrupts a checkpoint. The fault is retried
 /// if the member does not have a checkpoint with live keys yet.
 const CORRUPTION_RETRY_NS: u64 = 250_000_000;
@@ -476,7 +479,10 @@ impl Faults {
         self.armed.extend(ArmedFault::new(number, action, disk));
         match action {
             Action::Fuse(operations) => disk.set_crash_point(*operations),
-            Action::FailedSync => disk.fail_next_sync(),
+            Action::FailedSync => match machine.choices.chance(DIRECTORY_SYNC_PPM) {
+                true => disk.fail_next_directory_sync(),
+                false => disk.fail_next_sync(),
+            },
             Action::FullDisk(free_bytes) => disk.fill(*free_bytes),
             Action::SlowDisk(factor) => machine.disk_delay_factor = *factor,
             Action::StalledDisk => {

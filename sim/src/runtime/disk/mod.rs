@@ -49,6 +49,12 @@ pub struct SimDisk {
     process: u64,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SyncKind {
+    File,
+    Directory,
+}
+
 #[derive(Debug)]
 struct DiskState {
     tree: Tree,
@@ -64,8 +70,8 @@ struct DiskState {
     /// Whether power was cut because the `crash_point` countdown ran out. All operations fail until
     /// `lose_power` is called.
     is_powered_off: bool,
-    /// Whether the next sync fails.
-    fail_sync: bool,
+    /// The kind of sync that fails the next time.
+    fail_sync: Option<SyncKind>,
     /// The lost or misdirected write to inject in the next sync.
     write_fault: Option<WriteFault>,
     counts: DiskCounts,
@@ -167,7 +173,7 @@ impl SimDisk {
             process: 1,
             crash_point: None,
             is_powered_off: false,
-            fail_sync: false,
+            fail_sync: None,
             write_fault: None,
             counts: DiskCounts::default(),
         };
@@ -182,7 +188,7 @@ impl SimDisk {
     pub fn crash(&self) -> Self {
         let mut state = self.state.borrow_mut();
         state.process += 1;
-        state.fail_sync = false;
+        state.fail_sync = None;
         state.write_fault = None;
         state.crash_point = None;
         state.tree.drop_unlinked();
@@ -220,12 +226,25 @@ impl SimDisk {
 
     /// Makes the next file sync fail.
     pub fn fail_next_sync(&self) {
-        self.state.borrow_mut().fail_sync = true;
+        self.state.borrow_mut().fail_sync = Some(SyncKind::File);
+    }
+
+    /// Makes the next sync of a directory fail, which leaves its changes unsynced.
+    pub(crate) fn fail_next_directory_sync(&self) {
+        self.state.borrow_mut().fail_sync = Some(SyncKind::Directory);
     }
 
     /// Returns whether the next file sync will fail.
     pub(crate) fn fails_next_sync(&self) -> bool {
-        self.state.borrow().fail_sync
+        self.state.borrow().fail_sync == Some(SyncKind::File)
+    }
+
+    /// Returns whether this sync of `kind` is the one that fails, and counts it.
+    fn take_sync_failure(&self, kind: SyncKind) -> bool {
+        let mut state = self.state.borrow_mut();
+        let fails = state.fail_sync.take_if(|it| *it == kind).is_some();
+        state.counts.syncs_failed += u64::from(fails);
+        fails
     }
 
     /// Injects a lost write: the next sync succeeds, but does not store one of its sectors.
@@ -291,7 +310,7 @@ impl SimDisk {
         let mut state = self.state.borrow_mut();
         state.faults = DiskFaults::default();
         state.crash_point = None;
-        state.fail_sync = false;
+        state.fail_sync = None;
         state.write_fault = None;
     }
 
@@ -441,9 +460,12 @@ impl Disk for SimDisk {
     }
 
     fn sync_directory(&mut self, directory: &str) -> Result<(), DiskError> {
-        self.change_directory(Operation("sync directory", directory), |tree| {
-            tree.sync_directory(directory)
-        })
+        let operation = Operation("sync directory", directory);
+        self.check_alive(operation)?;
+        if self.take_sync_failure(SyncKind::Directory) {
+            return Err(operation.error(DiskErrorKind::Failed, "input/output error"));
+        }
+        self.change_directory(operation, |tree| tree.sync_directory(directory))
     }
 }
 
@@ -520,10 +542,8 @@ impl DiskFile for SimFile {
             self.with_content(|content, stream| content.sync_partly(stream, false));
             return Err(operation.interrupted());
         }
-        let fails = std::mem::take(&mut self.disk.state.borrow_mut().fail_sync);
-        if fails {
+        if self.disk.take_sync_failure(SyncKind::File) {
             self.with_content(|content, stream| content.sync_partly(stream, true));
-            self.disk.state.borrow_mut().counts.syncs_failed += 1;
             return Err(operation.error(DiskErrorKind::Failed, "input/output error"));
         }
         let write_fault = self.disk.state.borrow_mut().write_fault.take();

@@ -164,6 +164,19 @@ fn retried_sync_succeeds_but_can_lose_data() {
 }
 
 #[test]
+fn failed_directory_sync_leaves_a_new_name_unsynced() {
+    let mut lost = 0;
+    for seed in 0..50 {
+        let mut disk = disk_with_file(seed, 1);
+        disk.fail_next_directory_sync();
+        disk.create("g", 0).unwrap().sync().unwrap();
+        assert!(disk.sync_directory("").is_err());
+        lost += usize::from(content(&mut disk.lose_power(), "g").is_none());
+    }
+    assert!(lost > 0);
+}
+
+#[test]
 fn crash_point_fails_its_operation_and_all_later_ones() {
     let mut disk = disk_with_file(3, 1);
     disk.set_crash_point(1);
