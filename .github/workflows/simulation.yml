@@ -1,6 +1,7 @@
 # Runs the scenarios with fixed seeds on every change, so that a failure is caused by that change, and thousands of new
 # seeds every night. Failure reports become the job summary. The artifact has the seeds, the commit, the shrunk scenario,
 # an HTML report and a trace. ci/simulation.sh produces all of these, and works in any other CI system too.
+# Each night also tests the search itself, with an injected bug and new mutants, and runs the fuzzers.
 name: simulation
 
 on:
@@ -74,3 +75,32 @@ jobs:
         with:
           name: simulation
           path: simulation
+
+  injected-bug:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - run: ci/simulations/canary.sh
+
+  mutants:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-latest
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+      - run: cargo run --release --package quorate-mutants -- --sample "$(date +%Y%m%d)"
+
+  fuzzers:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-latest
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+      - run: FUZZ_SECONDS=600 ci/simulations/fuzz.sh
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: fuzz-artifacts
+          path: "*/fuzz/artifacts"
