@@ -269,7 +269,8 @@ impl Items {
     /// Looks up `key`, starting at the leaf of the previous lookup. `load` is called before a page
     /// is read, and returns whether it is readable. Must not be mixed with iteration.
     pub(crate) fn seek(&mut self, key: &[u8], load: impl Fn(&[u8]) -> bool) -> Option<Bytes> {
-        while self.stack.len() > 1 && !self.stack.last()?.contains(key) {
+        // The root contains every key.
+        while !self.stack.last()?.contains(key) {
             self.stack.pop();
         }
         loop {
