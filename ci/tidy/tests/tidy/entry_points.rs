@@ -84,10 +84,6 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "They store the wall clock's time for offline tools. `sim/server` runs them with the server.",
-        &["checkpoint::stamp_complete", "checkpoint::stamp_in_use"],
-    ),
-    (
         "They keep the `db` file as other programs expect it. `sim/server` runs them with the server.",
         &[
             "EmptyDisk::with_placeholder",

@@ -14,6 +14,7 @@ mod growth;
 mod mismatches;
 mod peer_urls;
 mod salvage;
+mod stamps;
 mod tampering;
 mod wal_damage;
 
@@ -129,6 +130,7 @@ impl<'a> Drill<'a> {
             drop(startup);
             self.restore_backup(&spare.disk, &contents)?;
             self.defragment(&mut spare.disk, &contents)?;
+            self.stamp_checkpoint(spare.disk.durable_copy())?;
             startup = self.migrate(&mut spare, &contents)?;
         }
         self.force_new_cluster(spare, startup)

@@ -1,11 +1,13 @@
 //! Salvages damaged copies of a data directory, alone or with the directory of another member.
 //!
 //! Salvage may fail or report doubts. A result without doubts must hold the committed data.
+//! It must succeed if each damaged value has an intact copy.
 
 use quorate_core::files::checkpoint::{DATABASE, DIRECTORY};
-use quorate_core::maintenance::repair::salvage::{SalvageSource, salvage};
+use quorate_core::maintenance::repair::salvage::{Doubt, SalvageSource, salvage};
 
 use super::damage::damage_checkpoint;
+use super::tampering::flip_bit;
 use super::wal_damage::Segments;
 use super::{Drill, step};
 use crate::engine::check::outcome::Checked;
@@ -14,6 +16,12 @@ use crate::runtime::disk::SimDisk;
 
 /// The number of copies in one drill. The first stays intact.
 const COPIES: u64 = 6;
+/// A value of this length is found only where it is stored.
+const VALUE_BYTES_MIN: usize = 32;
+/// The number of values to look for. Each search reads the file.
+const VALUES_MAX: usize = 20;
+/// Two values that are this far apart share no page of a checkpoint.
+const DISTANCE_MIN: usize = 20 << 10;
 
 impl Drill<'_> {
     pub(super) fn salvage(&mut self, peer: Option<&SimDisk>) -> Checked {
@@ -46,7 +54,41 @@ impl Drill<'_> {
                     .map_err(|it| it.with_context(&format!("after {damage}")))?;
             }
         }
-        Ok(())
+        self.combine_copies(&spare.disk, &file, revision)
+    }
+
+    /// Damages one value in each of two copies of the checkpoint `file`, far from each other.
+    fn combine_copies(&mut self, disk: &SimDisk, file: &[u8], revision: i64) -> Checked {
+        let current = self.checks.ledger.model().keys_at(revision);
+        let find = |value: &[u8]| file.windows(value.len()).position(|it| it == value);
+        let values = current.filter(|it| it.value.len() >= VALUE_BYTES_MIN);
+        let offsets = Vec::from_iter(values.take(VALUES_MAX).filter_map(|it| find(&it.value)));
+        let Some((first, last)) = offsets.iter().min().zip(offsets.iter().max()) else {
+            return Ok(());
+        };
+        if last - first < DISTANCE_MIN {
+            return Ok(());
+        }
+        let directory = self.setup.wal_options().directory;
+        let mut sources = [first, last].map(|offset| {
+            let mut copy = disk.durable_copy();
+            flip_bit(&mut copy, DATABASE, *offset as u64, &mut self.stream);
+            source(&copy, &directory)
+        });
+        // Salvage refuses two WALs of one member.
+        sources[1].segments.clear();
+        let salvaged = salvage(&sources, &mut disk.durable_copy(), DIRECTORY);
+        let salvaged = step("salvage", salvaged)?;
+        let is_exact = !salvaged
+            .doubts
+            .iter()
+            .any(|it| matches!(it, Doubt::Checkpoint(..)));
+        self.checks
+            .coverage
+            .count("checkpoint rebuilt from two copies");
+        self.expect(is_exact, "salvage did not use the intact copy of a value")?;
+        let symptoms = [Symptom::DataLossInSalvage; 2];
+        self.check_committed("salvage", symptoms, &salvaged.state.view(), revision)
     }
 }
 

@@ -77,6 +77,11 @@ impl Segments {
                 disk.rename(&last.path, &duplicate).expect(NO_FAULTS);
                 format!("renaming {} to {duplicate}", last.path)
             }
+            // A power loss only zeroes sectors, so a wrong padding is damage even in the last record.
+            12 => {
+                let (frame, _) = last.records.last()?;
+                flip_bit(disk, &last.path, frame + WORD_BYTES as u64 - 1, stream)
+            }
             _ => {
                 // A CRC record that starts a batch proves that the earlier records were synced.
                 let mut pairs = chosen.records.windows(2);
