@@ -16,10 +16,9 @@ use quorate_sim::engine::check::client::{Condition, Scope};
 
 use crate::machines::{current_machine, member_at};
 use crate::member::Role;
-use crate::monitor::CATCH_UP;
 use crate::requests::Submission;
 use crate::timeline::Location;
-use crate::world::{self, Hooks, World};
+use crate::world::{self, CATCH_UP, Hooks, World};
 use crate::{durability, leaks, threads, windows};
 
 /// The kinds of event in the trace.

@@ -14,11 +14,9 @@ use crate::member::Role;
 use crate::partitions::{BACKOFF_MAX, Links};
 use crate::repairs::{ActiveFaults, Repair};
 use crate::wait::Wait;
-use crate::world::{self, RECOVERY, World};
+use crate::world::{self, CATCH_UP, RECOVERY, World};
 use crate::{operator, shortages, windows};
 
-/// The time that a process needs for the work that has piled up during a fault.
-pub(crate) const CATCH_UP: Duration = Duration::from_millis(500);
 /// The time in which a member that has recovered ends its alarm, including one lost proposal.
 const ALARM_END: Duration = Duration::from_secs(3);
 

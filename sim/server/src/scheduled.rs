@@ -27,12 +27,11 @@ use crate::features::Route;
 use crate::liveness;
 use crate::machines::{member_at, member_ip, peer_port};
 use crate::member::Role;
-use crate::monitor::CATCH_UP;
 use crate::operator;
 use crate::partitions::{Links, Partition};
 use crate::repairs::{ActiveFaults, Due, Repair};
 use crate::wait::Wait;
-use crate::world::{self, World};
+use crate::world::{self, CATCH_UP, World};
 
 /// Delayed data must arrive within the limit on a run's simulated time.
 const DELAY_MAX: Duration = Duration::from_secs(200);

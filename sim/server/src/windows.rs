@@ -10,8 +10,7 @@ use quorate_net::rt::tunable;
 use quorate_proto::raftpb::{Message, MessageType};
 use quorate_sim::engine::check::client::Condition;
 
-use crate::monitor::CATCH_UP;
-use crate::world::World;
+use crate::world::{CATCH_UP, World};
 
 const COUNTER: &str = "exempt: member, behind a window that the seed has shrunk";
 

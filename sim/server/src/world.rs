@@ -36,6 +36,8 @@ use crate::timeline::{Location, Timeline};
 pub(crate) const FAILOVER: Duration = Duration::from_secs(1);
 /// The time for reconnecting after a fault has ended.
 pub(crate) const RECOVERY: Duration = Duration::from_secs(1);
+/// The time that a process needs for the work that has piled up during a fault.
+pub(crate) const CATCH_UP: Duration = Duration::from_millis(500);
 
 thread_local! {
     static WORLD: RefCell<Option<World>> = const { RefCell::new(None) };
