@@ -5,8 +5,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-# This bug needs a power loss soon after a new WAL segment.
-bug=${BUG:-B17}
+# This bug shows only if a member restarts after a compaction has removed its newest revision.
+bug=${BUG:-B25}
 [ -n "${SIM:-}" ] || cargo build --release --quiet --package quorate-sim --features museum
 sim=${SIM:-${CARGO_TARGET_DIR:-target}/release/quorate-sim}
 out=$(mktemp -d)
