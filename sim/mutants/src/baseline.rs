@@ -89,7 +89,7 @@ impl Baseline {
         }
         let (sender, receiver) = std::sync::mpsc::channel();
         std::thread::scope(|scope| {
-            for job in 0..jobs {
+            for job in 0..jobs.min(runs.len()) {
                 let sender = sender.clone();
                 scope.spawn(move || {
                     let share = runs.iter().skip(job).step_by(jobs).map(|run| &**run);

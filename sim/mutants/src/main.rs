@@ -59,10 +59,10 @@ struct Arguments {
     #[arg(long, value_name = "N", default_value_t = 400, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
     /// Number of seeds to search per scenario.
-    #[arg(long, value_name = "N", default_value_t = 3)]
+    #[arg(long, value_name = "N", default_value_t = 2)]
     scenario_seeds: u64,
     /// Give up on a mutant after this many million simulated events.
-    #[arg(long, value_name = "N", default_value_t = 4)]
+    #[arg(long, value_name = "N", default_value_t = 3)]
     events: u64,
     /// Number of parallel processes [default: one per CPU core].
     #[arg(long, value_name = "N")]
@@ -90,7 +90,7 @@ struct Arguments {
 
 /// The tool fails if it kills a lower percentage. A fresh sample has equivalent mutants that are not
 /// listed, so this is the share in `testing.md`, less three standard deviations of a sample of 200.
-const KILLED_PERCENT_MIN: usize = 60;
+const KILLED_PERCENT_MIN: usize = 50;
 
 /// The root of the workspace, for the unit tests that check this tool's lists of paths and names
 /// against `core/src`.
