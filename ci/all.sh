@@ -43,6 +43,8 @@ check full simulations   threads            ci/simulations/threads.sh
 check full simulations   html-report        ci/simulations/html-report.sh
 check full simulations   porcupine          with_test_build ci/simulations/porcupine.sh
 check full simulations   injected-bugs      ci/simulations/injected-bugs.sh
+check full simulations   canary             with_release_simulator ci/simulations/canary.sh
+check full simulations   fuzzers            ci/simulations/fuzz.sh
 check full simulations   model              ci/simulations/model.sh
 check full simulations   long-simulation    with_release_simulator ci/simulations/long-simulation.sh
 check full simulations   server-simulation  ci/simulations/server-simulation.sh
