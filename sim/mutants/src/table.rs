@@ -20,9 +20,9 @@ pub(crate) struct Tested<'a> {
 #[derive(Default)]
 struct Kills {
     total: usize,
-    /// Those whose first violation was in this group.
+    /// The mutants whose first violation was in this group.
     first: usize,
-    /// Those that violated no other group.
+    /// The mutants that violated no other group.
     alone: usize,
 }
 

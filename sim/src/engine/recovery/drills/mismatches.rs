@@ -13,7 +13,7 @@ use crate::engine::recovery::solo::Solo;
 
 /// More entries than a sole voter appends by itself after a checkpoint.
 const ENTRIES_AHEAD: u64 = 1000;
-const STRANGER: MemberId = MemberId(1);
+const OTHER_ID: MemberId = MemberId(1);
 
 type Mismatch = (&'static str, fn(&mut Contents));
 
@@ -29,8 +29,8 @@ const MISMATCHES: [Mismatch; 4] = [
     ("of etcd 3.5, with later members than its WAL", |it| {
         it.storage_version = None;
         it.consistent_index.0 += ENTRIES_AHEAD;
-        it.members.push(stranger());
-        it.conf_state.voters.push(STRANGER.0);
+        it.members.push(other_member());
+        it.conf_state.voters.push(OTHER_ID.0);
     }),
 ];
 
@@ -57,15 +57,15 @@ impl Drill<'_> {
 }
 
 fn replace_members(contents: &mut Contents) {
-    contents.members = vec![stranger()];
+    contents.members = vec![other_member()];
     contents.members_removed.clear();
-    contents.conf_state.voters = vec![STRANGER.0];
+    contents.conf_state.voters = vec![OTHER_ID.0];
 }
 
-fn stranger() -> MemberRecord {
+fn other_member() -> MemberRecord {
     MemberRecord {
-        id: STRANGER,
-        peer_urls: vec!["http://stranger:2380".to_owned()],
+        id: OTHER_ID,
+        peer_urls: vec!["http://other:2380".to_owned()],
         ..MemberRecord::default()
     }
 }
