@@ -16,7 +16,8 @@ first=$(($(date +%s) * 1000))
 status=0
 SIM=$sim OUT=$out ci/simulation.sh --guided --seeds "$first..$((first + 200000))" --jobs "${JOBS:-$(nproc)}" \
     --time-limit "${TIME_LIMIT:-20m}" --fail-fast --inject-bug "$bug" || status=$?
-if [ "$status" != 1 ]; then
+# An error in a script exits with 1 too, but reports no cause.
+if [ "$status" != 1 ] || ! jq --exit-status --slurp 'any(.cause)' "$out/results.jsonl" >/dev/null; then
     echo "the search has missed the bug $bug, and exited with $status" >&2
     exit 1
 fi

@@ -10,7 +10,9 @@ target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")/fuzz
 
 fuzz() (
     cd "$1"
-    for name in $(cargo fuzz list); do
+    # In the loop's header, a failure would pass as an empty list.
+    names=$(cargo fuzz list)
+    for name in $names; do
         echo "== $name"
         mkdir -p "fuzz/corpus/$name"
         # A sanitizer would need a nightly compiler, and the parsers have no unsafe code.
