@@ -1,8 +1,11 @@
 //! Starts a member from damaged copies of its data directory.
 //!
 //! The member must either refuse to start and leave its files unchanged, or recover exactly what it
-//! recovers from the intact directory. Unlike bit rot in a run, which hits a random sector, the
-//! damage aims at the structures that recovery validates.
+//! recovers from the intact directory. It must start if a crash explains the damage, or if its
+//! checkpoint covers it.
+//!
+//! Unlike bit rot in a run, which hits a random sector, the damage aims at the structures that
+//! recovery validates.
 
 use bytes::Bytes;
 use quorate_core::files::checkpoint::bolt::PAGE_SIZE;
@@ -43,7 +46,7 @@ impl Drill<'_> {
                 _ => segments.damage(&mut disk, &log, &mut self.stream),
             };
             if let Some(damage) = damage {
-                let result = self.start_damaged(disk, intact, &log, damage.is_crash);
+                let result = self.start_damaged(disk, intact, &log, damage.must_start);
                 result.map_err(|it| it.with_context(&format!("after {}", damage.description)))?;
             }
         }
@@ -124,7 +127,7 @@ fn interrupt_install(disk: &mut SimDisk, log: &LogContents) -> Damage {
     disk.rename(DATABASE, &received).expect(NO_FAULTS);
     Damage {
         description: format!("renaming the checkpoint to {received}"),
-        is_crash: true,
+        must_start: true,
     }
 }
 

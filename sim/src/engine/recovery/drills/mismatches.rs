@@ -1,15 +1,17 @@
 //! Puts a checkpoint next to a WAL that it does not belong to, as a wrong copy or restore does.
 //! The member must refuse to start, or it would apply one history on top of another.
 
-use quorate_core::files::checkpoint::{Contents, MemberRecord};
+use quorate_core::files::checkpoint::{Contents, DATABASE, MemberRecord};
 use quorate_core::primitives::types::MemberId;
-use quorate_core::protocol::interface::Request;
+use quorate_core::protocol::interface::{Request, Write};
+use quorate_proto::raftpb::{Entry, HardState};
 
-use super::Drill;
 use super::administration::succeed;
-use super::tampering::{remove_snap_files, rewrite_checkpoint};
+use super::tampering::{remove_snap_files, rewrite_checkpoint, write_checkpoint};
+use super::{Drill, step};
 use crate::engine::check::outcome::Checked;
 use crate::engine::recovery::solo::Solo;
+use crate::runtime::disk::{DiskFaults, SimDisk};
 
 /// More entries than a sole voter appends by itself after a checkpoint.
 const ENTRIES_AHEAD: u64 = 1000;
@@ -45,6 +47,37 @@ impl Drill<'_> {
         self.expect(
             is_refused,
             &format!("a member opened a checkpoint {origin}"),
+        )
+    }
+
+    /// Gives the checkpoint of the `restored` directory to a member that has the same ID, but has
+    /// bootstrapped a cluster without it.
+    pub(super) fn refuse_restored_checkpoint(&mut self, restored: &SimDisk) -> Checked {
+        let mut spare = self.spare(SimDisk::new(self.stream.clone(), DiskFaults::default()));
+        let commit = self.setup.initial_members.len() as u64;
+        let entry = |index| Entry {
+            term: 1,
+            index,
+            ..Entry::default()
+        };
+        let write = Write {
+            entries: (1..=commit).map(entry).collect(),
+            hard_state: Some(HardState {
+                term: 2,
+                vote: 0,
+                commit,
+            }),
+            must_sync: true,
+            ..Write::default()
+        };
+        let appended = self.open(&mut spare)?.append_durably(vec![write]);
+        step("appending to the WAL", appended)?;
+        let file = restored.read_file(DATABASE).unwrap_or_default();
+        write_checkpoint(&mut spare.disk, &file);
+        let is_refused = self.open(&mut spare).is_err();
+        self.expect(
+            is_refused,
+            "a member opened a restored checkpoint with its old WAL",
         )
     }
 

@@ -207,6 +207,9 @@ impl<'a> Drill<'a> {
             "snapshot restore",
             backup.restore(disk.clone(), &plan, &mut approve()),
         )?;
+        if status.keys > 0 {
+            self.refuse_restored_checkpoint(&disk)?;
+        }
         let view = self.open(&mut self.spare(disk))?.recovered.view();
         self.expect(
             view.revision().0 == revision,

@@ -13,15 +13,15 @@ pub(super) const NO_FAULTS: &str = "a copy of a disk has no faults";
 /// A change to a data directory.
 pub(super) struct Damage {
     pub(super) description: String,
-    /// Whether a crash can cause this state, so that the member must start.
-    pub(super) is_crash: bool,
+    /// Whether a crash can cause this state, or the checkpoint covers the damage.
+    pub(super) must_start: bool,
 }
 
 impl From<String> for Damage {
     fn from(description: String) -> Self {
         Self {
             description,
-            is_crash: false,
+            must_start: false,
         }
     }
 }
@@ -77,8 +77,13 @@ pub(super) fn rewrite_checkpoint(disk: &mut SimDisk, change: impl FnOnce(&mut Co
         disk.read_file(DATABASE).expect("the checkpoint exists"),
         change,
     );
+    write_checkpoint(disk, &bytes);
+}
+
+pub(super) fn write_checkpoint(disk: &mut SimDisk, bytes: &[u8]) {
+    disk.make_directory(DIRECTORY).expect(NO_FAULTS);
     let mut file = disk.create(DATABASE, 0).expect(NO_FAULTS);
-    file.write_at(0, &bytes)
+    file.write_at(0, bytes)
         .and_then(|()| file.sync())
         .expect(NO_FAULTS);
 }

@@ -82,6 +82,7 @@ impl Segments {
                 let (frame, _) = last.records.last()?;
                 flip_bit(disk, &last.path, frame + WORD_BYTES as u64 - 1, stream)
             }
+            13 => return self.damage_covered_entry(disk, log, stream),
             _ => {
                 // A CRC record that starts a batch proves that the earlier records were synced.
                 let mut pairs = chosen.records.windows(2);
@@ -102,6 +103,31 @@ impl Segments {
             }
         };
         Some(description.into())
+    }
+
+    /// Damages an entry in a segment that the checkpoint has made obsolete.
+    fn damage_covered_entry(
+        &self,
+        disk: &mut SimDisk,
+        log: &LogContents,
+        stream: &mut Stream,
+    ) -> Option<Damage> {
+        let [oldest, next, ..] = &self.0[..] else {
+            return None;
+        };
+        let (_, first) = next.path.strip_suffix(".wal")?.rsplit_once('-')?;
+        let is_covered = u64::from_str_radix(first, 16).ok()? <= log.snapshot_index.0;
+        let entries = oldest.records.iter();
+        let entries = Vec::from_iter(entries.filter(|it| it.1.r#type == Record::ENTRY));
+        if !is_covered || entries.is_empty() {
+            return None;
+        }
+        let (frame, record) = stream.pick(&entries);
+        let last_byte = frame + (WORD_BYTES + record.encoded_len() - 1) as u64;
+        Some(Damage {
+            description: flip_bit(disk, &oldest.path, last_byte, stream),
+            must_start: true,
+        })
     }
 }
 
@@ -205,12 +231,12 @@ impl Segment {
             ),
         };
         // A crash during a snapshot install can leave an uncommitted snapshot record.
-        let is_crash = matches!(&records[0], (Record::SNAPSHOT, data) if !data.is_empty());
+        let must_start = matches!(&records[0], (Record::SNAPSHOT, data) if !data.is_empty());
         self.append(disk, records);
         let description = format!("appending {name} to {}", self.path);
         Some(Damage {
             description,
-            is_crash,
+            must_start,
         })
     }
 
