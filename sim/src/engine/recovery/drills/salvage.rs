@@ -3,7 +3,8 @@
 //! Salvage may fail or report doubts. A result without doubts must hold the committed data.
 //! It must succeed if each damaged value has an intact copy.
 
-use quorate_core::files::checkpoint::{DATABASE, DIRECTORY};
+use bytes::Bytes;
+use quorate_core::files::checkpoint::{self, DATABASE, DIRECTORY};
 use quorate_core::maintenance::repair::salvage::{Doubt, SalvageSource, salvage};
 
 use super::damage::damage_checkpoint;
@@ -20,7 +21,7 @@ const COPIES: u64 = 6;
 const VALUE_BYTES_MIN: usize = 32;
 /// The number of values to look for. Each search reads the file.
 const VALUES_MAX: usize = 20;
-/// Two values that are this far apart share no page of a checkpoint.
+/// Two short values that are this far apart share no page of a checkpoint.
 const DISTANCE_MIN: usize = 20 << 10;
 
 impl Drill<'_> {
@@ -58,7 +59,7 @@ impl Drill<'_> {
     }
 
     /// Damages one value in each of two copies of the checkpoint `file`, far from each other.
-    fn combine_copies(&mut self, disk: &SimDisk, file: &[u8], revision: i64) -> Checked {
+    fn combine_copies(&mut self, disk: &SimDisk, file: &Bytes, revision: i64) -> Checked {
         let current = self.checks.ledger.model().keys_at(revision);
         let find = |value: &[u8]| file.windows(value.len()).position(|it| it == value);
         let values = current.filter(|it| it.value.len() >= VALUE_BYTES_MIN);
@@ -66,7 +67,10 @@ impl Drill<'_> {
         let Some((first, last)) = offsets.iter().min().zip(offsets.iter().max()) else {
             return Ok(());
         };
-        if last - first < DISTANCE_MIN {
+        // A row that reaches from one damaged block to the other would have no intact copy.
+        let rows = step("reading the checkpoint", checkpoint::load(file.clone()))?.rows;
+        let longest = rows.flatten().map(|it| it.key_value.len()).max();
+        if last - first < DISTANCE_MIN + longest.unwrap_or(0) {
             return Ok(());
         }
         let directory = self.setup.wal_options().directory;
