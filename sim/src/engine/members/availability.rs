@@ -31,6 +31,16 @@ impl World {
         });
     }
 
+    /// Handles the exit of a member that does not lead. If a peer still follows it, its report that
+    /// it has stepped down can arrive after the early election, which then counts as a move.
+    pub(crate) fn on_former_leader_exit(&mut self, member: MemberId) {
+        let machines = &self.cx.machines;
+        let follows = |peer| machines.process(peer).node.leader() == Some(member);
+        if machines.running().into_iter().any(follows) {
+            self.majority.on_automatic_move(&self.cx);
+        }
+    }
+
     /// Delays `message` if it is a forwarded proposal that a `late-proposals` fault selects.
     pub(crate) fn delay_proposal(&mut self, message: &Message, sent: &mut Sent) {
         let cx = &mut self.cx;

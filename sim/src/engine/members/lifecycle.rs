@@ -185,6 +185,8 @@ impl World {
 
     pub(crate) fn end_process(&mut self, member: MemberId, exit: Exit) {
         self.traffic.on_exit(&mut self.cx, member, exit);
+        let node = self.cx.machines.node(member);
+        let was_leader = node.is_some_and(|it| it.is_leader());
         let process = self.cx.machines[&member].end_process(exit);
         match exit {
             Exit::PowerLoss => self.cx.network.set_host(member, Host::Off),
@@ -193,6 +195,9 @@ impl World {
         }
         // A machine without power refuses no connection.
         if process.is_some() && exit == Exit::Crash {
+            if !was_leader {
+                self.on_former_leader_exit(member);
+            }
             availability::report_exit(&mut self.cx, member);
         }
         self.cx.hold(Condition::Down, Scope::Member(member.0));
