@@ -205,6 +205,29 @@ fn a_member_diverts_its_clients_once_its_hung_disk_has_no_space_for_more_entries
 }
 
 #[test]
+fn the_small_writes_that_wait_for_a_slow_disk_fit_in_the_wal() {
+    /// The WAL reserves at least this much for a write, whatever its entries.
+    const WRITE_BYTES: u64 = 250;
+    const FREE: u64 = 600_000;
+    let mut cluster = Cluster::new(1);
+    cluster.put_keys(1, "v");
+    cluster.stalled_disks = vec![1];
+    let space = DiskSpace {
+        free: FREE,
+        segment_max: 4096,
+        ..DiskSpace::default()
+    };
+    cluster.handle(1, Input::SpaceMeasured(space));
+    for _ in 0..2000 {
+        cluster.start_put(1, "k", "v");
+        cluster.flush(1);
+    }
+    let writes = cluster.pending_writes.len() as u64;
+    // Up to half of the space is lost at the ends of segments.
+    assert!((10..FREE / 2 / WRITE_BYTES).contains(&writes), "{writes}");
+}
+
+#[test]
 fn a_checkpoint_that_a_crash_left_unrecorded_still_frees_the_wal() {
     let mut cluster = Cluster::new(1);
     cluster.put_keys(60, &value());

@@ -63,6 +63,7 @@ pub(crate) use allocation::{is_temporary, segment_bytes};
 pub(crate) use closed::{ClosedSegment, closed_segments, entries_in};
 pub use error::{Damage, WalError};
 pub(crate) use frame::LENGTH_BYTES as FRAME_ALIGNMENT;
+pub(crate) use record::{ENTRY_OVERHEAD_BYTES, WRITE_OVERHEAD_BYTES};
 pub(crate) use recover::recover_skipping_covered_damage;
 pub use recover::{Recovered, Repair, exists, recover};
 pub(crate) use salvage::{IntactEntries, owner_of};

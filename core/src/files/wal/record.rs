@@ -149,11 +149,14 @@ impl Encoder {
 
 /// An upper bound on the bytes that an entry occupies beyond its payload, including framing and
 /// padding.
-pub(super) const ENTRY_OVERHEAD_BYTES: usize =
+pub(crate) const ENTRY_OVERHEAD_BYTES: usize =
     2 * LENGTH_BYTES + 12 + 1 + 5 * (1 + VARINT_BYTES_MAX);
 
 /// An upper bound on the framed size of a hard state record or a CRC record.
-pub(super) const STATE_BYTES_MAX: usize = ENTRY_OVERHEAD_BYTES;
+const STATE_BYTES_MAX: usize = ENTRY_OVERHEAD_BYTES;
+
+/// An upper bound on the other records of a write: a CRC, a hard state and a snapshot.
+pub(crate) const WRITE_OVERHEAD_BYTES: usize = 3 * STATE_BYTES_MAX;
 
 /// A stack buffer for encoding the varint fields of a protobuf message.
 struct FieldBuffer {

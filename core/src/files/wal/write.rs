@@ -9,7 +9,7 @@ use super::allocation::{SPARE_FALLBACK, Spare, SyncCount, activate, next_segment
 use super::append::{SnapshotRecord, Write};
 use super::error::{Damage, WalError};
 use super::log::{EntryIndex, Position};
-use super::record::{ENTRY_OVERHEAD_BYTES, Encoder, STATE_BYTES_MAX};
+use super::record::{ENTRY_OVERHEAD_BYTES, Encoder, WRITE_OVERHEAD_BYTES};
 use super::segment::{self, Segment};
 use super::{Metadata, Options};
 use crate::bugs::failpoint;
@@ -465,7 +465,6 @@ pub(crate) fn encoded_bytes_max(write: &Write) -> u64 {
             + conf.voters_outgoing.len()
             + conf.learners_next.len()
     });
-    // Add space for three more records: a CRC, a hard state and a snapshot. The snapshot record
-    // needs another 11 bytes per member ID.
-    (entries + 3 * STATE_BYTES_MAX + 11 * members) as u64
+    // A snapshot record needs another 11 bytes per member ID.
+    (entries + WRITE_OVERHEAD_BYTES + 11 * members) as u64
 }

@@ -8,11 +8,11 @@ use std::collections::VecDeque;
 use raft::eraftpb::{Entry, Message};
 
 use super::Consensus;
+use crate::files::wal;
 use crate::primitives::types::WriteNumber;
 use crate::protocol::interface::InFlight;
 
-/// An upper bound on an entry's framing in the WAL.
-const ENTRY_OVERHEAD_BYTES: u64 = 80;
+const ENTRY_OVERHEAD_BYTES: u64 = wal::ENTRY_OVERHEAD_BYTES as u64;
 
 #[derive(Debug)]
 pub(super) struct Intake {
@@ -84,10 +84,13 @@ impl Consensus {
         let unwritten_payloads = self.raw.raft.raft_log.unstable.entries_size as u64;
         let mut used =
             self.intake.used_bytes + unwritten_payloads + unwritten * ENTRY_OVERHEAD_BYTES;
+        // The WAL reserves space for all queued writes at once, and for other records in each.
+        let writes = self.intake.unsynced.len() + 1;
+        let reserved = (writes * wal::WRITE_OVERHEAD_BYTES) as u64;
         let fits = |payload: &usize| {
             let start = used;
             used += *payload as u64 + ENTRY_OVERHEAD_BYTES;
-            start < self.intake.soft_bytes && used <= self.intake.hard_bytes
+            start < self.intake.soft_bytes && used + reserved <= self.intake.hard_bytes
         };
         payloads.take_while(fits).count()
     }
