@@ -134,6 +134,10 @@ fn report_machines(world: &mut World, cluster: &Cluster, blocked: &Links) {
             world.disturb(Condition::Damage, machine);
         }
         let is_isolated = !is_reconfiguring && !reaches_majority(world, machine, &voters, blocked);
+        if is_isolated && is_up {
+            // The member may miss a cancellation, so it does not propose a lost write again.
+            world.lose_proposals(RECOVERY);
+        }
         let is_absent = is_spare && !is_reconfiguring
             || is_isolated
             || cluster.is_paused(machine)
