@@ -71,6 +71,7 @@ check full load          kubernetes-compare ci/kubernetes.sh compare -period 5s
 check full load          kubernetes-life    ci/kubernetes.sh life-cycle
 check full release       docs               with_release_simulator with_test_build ci/release/docs.sh
 check full release       reference          reference
+check full release       install            ci/release/install.sh
 check full release       packages           packages
 check full release       macos              ci/release/macos.sh
 check full release       portable           ci/release/portable.sh
