@@ -81,7 +81,7 @@ struct HashState {
     hasher: Hasher,
     /// The hash for the case that nothing is kept. `None` once a kept row has been seen.
     if_nothing_kept: Option<Hasher>,
-    /// Whether any kept row is not a tombstone.
+    /// Whether a kept row is a key that `HashKV` certainly counts at the compact revision.
     keeps_live_key: bool,
 }
 
@@ -266,7 +266,9 @@ impl HashState {
             let (main, is_kept) = (arena.main(*row), !arena.is_dead(*row));
             if is_kept {
                 self.if_nothing_kept = None;
-                self.keeps_live_key |= !row.is_tombstone();
+                // The compact revision may have deleted this key first. See `View::has_keys_at`.
+                let may_be_recreated = main == compacted && arena.revision(*row).1 > 0;
+                self.keeps_live_key |= !row.is_tombstone() && !may_be_recreated;
             }
             if main == previous && row.is_tombstone() {
                 continue;

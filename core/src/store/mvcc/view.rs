@@ -177,8 +177,8 @@ impl View {
     }
 
     /// Returns the hashes of the most recent compactions, oldest first. A compaction is omitted if
-    /// the store had no keys at the compact revision, because its hash can then differ between
-    /// healthy members.
+    /// the store had no keys at the compact revision, or only keys that this revision may have
+    /// deleted and put again. Its hash can then differ between healthy members.
     pub fn compaction_hashes(&self) -> Vec<HashKv> {
         let state = self.shared.read();
         let comparable = state.hashes.iter().filter(|kept| kept.is_comparable);

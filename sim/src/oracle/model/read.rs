@@ -27,6 +27,15 @@ impl Model {
         self.keys_at(revision).next().is_none()
     }
 
+    /// Returns whether the hash at `revision` is the same before and after a compaction to it. That
+    /// needs a key which this revision cannot have deleted and put again.
+    pub(crate) fn has_stable_hash_at(&self, revision: i64) -> bool {
+        let first = self.changes_from(revision).first();
+        let first_put = first.filter(|it| !it.deleted).map(|it| &it.kv);
+        self.keys_at(revision)
+            .any(|it| it.mod_revision < revision || Some(it) == first_put)
+    }
+
     /// Returns the changes that a store at `revision` still holds after it has been fully compacted
     /// to `compacted`. Each item is (main revision, sub revision, change).
     ///

@@ -83,6 +83,26 @@ fn hash_kv_matches_etcd_before_and_after_compactions() {
 }
 
 #[test]
+fn a_compaction_that_keeps_only_a_recreated_key_has_no_comparable_hash() {
+    let mut store = Store::new();
+    put(&mut store, "k", "1");
+    compact_fully(&mut store, 2);
+    let mut txn = store.begin();
+    txn.delete_range(b"k", &[0], |_, _| {});
+    txn.put(b"k", b"2", LeaseId(0));
+    assert_eq!(txn.end(), Revision(3));
+    let view = store.view();
+    let before = view.hash_kv(Revision(3)).unwrap();
+    compact_fully(&mut store, 3);
+
+    // A follower that has not compacted yet reports the first hash.
+    let after = view.hash_kv(Revision(3)).unwrap();
+    assert_eq!(before.compact_revision, after.compact_revision);
+    assert_ne!(before.hash, after.hash);
+    assert!(!view.compaction_hashes().contains(&after));
+}
+
+#[test]
 fn first_write_makes_revision_2_and_versions_start_over_after_a_delete() {
     let mut store = Store::new();
     assert_eq!(store.revision(), Revision(1));

@@ -274,7 +274,7 @@ impl Checkers {
         // Skip the check if the simulator has corrupted this member's data. Also skip it if the
         // store had no keys at the hashed revision. As in etcd, such a hash depends on whether the
         // member has compacted yet (see `core/src/store/mvcc/hash.rs`).
-        let has_stable_hash = !self.ledger.model().is_empty_at(hash.hash_revision.0);
+        let has_stable_hash = self.ledger.model().has_stable_hash_at(hash.hash_revision.0);
         if self.exempts_altered(member)
             || self
                 .coverage

@@ -421,7 +421,7 @@ impl Checkers {
             let at = if revision == 0 { current } else { revision };
             // Skip a revision at which the store is empty, because etcd's hash then depends on
             // timing (see core/src/store/mvcc/hash.rs).
-            if self.ledger.model().is_empty_at(at) {
+            if !self.ledger.model().has_stable_hash_at(at) {
                 continue;
             }
             let hash = self
@@ -500,7 +500,7 @@ impl Checkers {
     fn earlier_hash(&self, view: &View) -> Option<(i64, u32)> {
         let (now, compacted) = (view.revision().0, view.compact_revision().0);
         let at = (now + compacted.max(1)) / 2;
-        let has_stable_hash = at > compacted && !self.ledger.model().is_empty_at(at);
+        let has_stable_hash = at > compacted && self.ledger.model().has_stable_hash_at(at);
         let hash = view.hash_kv(Revision(at)).ok()?;
         has_stable_hash.then_some((at, hash.hash))
     }

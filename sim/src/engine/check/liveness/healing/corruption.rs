@@ -83,7 +83,8 @@ impl Healing {
                 // step may have failed or been deleted.
                 let model = cx.checks.ledger.model();
                 let leader = cx.leader().filter(|it| cx.machines.can_be_probed(*it));
-                if let Some(leader) = leader.filter(|_| model.is_empty_at(model.revision())) {
+                if let Some(leader) = leader.filter(|_| !model.has_stable_hash_at(model.revision()))
+                {
                     self.send_probe(leader, probe_put(cx.now_ns));
                 }
                 return Ok(true);
@@ -100,7 +101,7 @@ impl Healing {
         }
         let (checks, machines) = (&cx.checks, &cx.machines);
         // A compaction that leaves no key has no comparable hash.
-        let is_hashed = compacted.is_none_or(|it| !checks.ledger.model().is_empty_at(it.0));
+        let is_hashed = compacted.is_none_or(|it| checks.ledger.model().has_stable_hash_at(it.0));
         let by_compaction = || {
             let mismatch = checks.compaction_check_mismatch(machines);
             mismatch.or_else(|| checks.missing_compaction_hash(machines, compacted?))
