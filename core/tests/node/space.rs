@@ -205,6 +205,23 @@ fn a_member_diverts_its_clients_once_its_hung_disk_has_no_space_for_more_entries
 }
 
 #[test]
+fn a_member_diverts_its_clients_once_a_large_entry_does_not_fit_in_its_hung_wal() {
+    let mut cluster = cluster(3);
+    let space = DiskSpace {
+        free: SMALL,
+        segment_max: 4096,
+        ..DiskSpace::default()
+    };
+    cluster.handle(3, Input::SpaceMeasured(space));
+    cluster.stalled_disks = vec![3];
+    cluster.put_keys(1, "small");
+    cluster.put_keys(1, &"v".repeat(SMALL as usize * 2 / 3));
+    cluster.run_for(2 * SECOND);
+    assert!(cluster.status(3).revision < cluster.status(1).revision);
+    assert_eq!(cluster.condition(3), Condition::DiskStalled);
+}
+
+#[test]
 fn the_small_writes_that_wait_for_a_slow_disk_fit_in_the_wal() {
     /// The WAL reserves at least this much for a write, whatever its entries.
     const WRITE_BYTES: u64 = 250;

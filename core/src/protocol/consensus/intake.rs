@@ -25,6 +25,8 @@ pub(super) struct Intake {
     /// The size of the entries in each write that is not durable yet, and their sum.
     unsynced: VecDeque<(WriteNumber, u64)>,
     unsynced_bytes: u64,
+    /// Whether the last append did not fit, and no write has become durable since.
+    has_refused: bool,
 }
 
 impl Default for Intake {
@@ -35,6 +37,7 @@ impl Default for Intake {
             used_bytes: 0,
             unsynced: VecDeque::new(),
             unsynced_bytes: 0,
+            has_refused: false,
         }
     }
 }
@@ -49,6 +52,7 @@ impl Intake {
     }
 
     pub(super) fn on_durable(&mut self, number: WriteNumber) {
+        self.has_refused = false;
         while let Some((_, bytes)) = self.unsynced.pop_front_if(|it| it.0 <= number) {
             self.unsynced_bytes -= bytes;
         }
@@ -95,10 +99,10 @@ impl Consensus {
         payloads.take_while(fits).count()
     }
 
-    /// Returns whether not even an empty entry may enter the log.
+    /// Returns whether the leader's next entry may not enter the log, or not even an empty one.
     pub(super) fn is_intake_closed(&self) -> bool {
         let empty_payload_bytes = 0;
-        self.admissible(std::iter::once(empty_payload_bytes)) == 0
+        self.intake.has_refused || self.admissible(std::iter::once(empty_payload_bytes)) == 0
     }
 
     /// Moves the entries that may not enter the log yet from `message` to a copy of it.
@@ -115,7 +119,7 @@ impl Consensus {
     }
 
     /// Shortens an append to the entries that may enter the log. Drops it if none may.
-    pub(super) fn trim_append(&self, mut message: Message) -> Option<Message> {
+    pub(super) fn trim_append(&mut self, mut message: Message) -> Option<Message> {
         if message.entries.is_empty() {
             return Some(message);
         }
@@ -126,6 +130,7 @@ impl Consensus {
         let known = message.entries.iter().take_while(is_known).count();
         let new = message.entries.iter().skip(known).map(|it| it.data.len());
         let count = known + self.admissible(new);
+        self.intake.has_refused = count < message.entries.len();
         message.entries.truncate(count);
         (count > 0).then_some(message)
     }
