@@ -9,6 +9,7 @@ use quorate_sim::engine::check::client::{Condition, Failure};
 use tokio::time::timeout;
 
 use crate::contract::{self, COMPACTION_DELAY, Caller, MONITOR_DELAY};
+use crate::features::Route;
 use crate::process::PROGRESS_INTERVAL;
 use crate::wait::Wait;
 use crate::world::{self, World};
@@ -22,10 +23,18 @@ const OVERTIME_MAX: Duration = Duration::from_secs(25);
 const CHECKPOINT_TIME: Duration = Duration::from_secs(4);
 
 /// Returns how much longer than an ordinary request a `wait` from `since` may take.
-fn allowance(wait: Wait, world: &World, since: Duration) -> Duration {
+fn allowance(caller: Caller, wait: Wait, world: &World, since: Duration) -> Duration {
     // As in etcd, a lost write waits for its timeout. Only a leader change among current
     // members makes them propose it again.
-    let may_be_lost = world.features.legacy_ppm > 0 || world.lossy_until >= Some(since);
+    let usable = match caller.route {
+        Route::Member(machine) => &world.members[machine..=machine],
+        Route::All | Route::Proxy => &world.members[..],
+    };
+    let may_be_lost = world.features.legacy_ppm > 0
+        || world.lossy_until >= Some(since)
+        || usable
+            .iter()
+            .any(|it| it.forgoes_retries_until >= Some(since));
     let lost_write = request_timeout(world) * u32::from(may_be_lost);
     match wait {
         Wait::Write | Wait::Lock => lost_write,
@@ -66,7 +75,7 @@ pub(crate) async fn until_end<T>(
             world::with(|it| it.count("exempt: wait, with a cause that outlasts the run"));
             return None;
         }
-        let limit = contract::latency_max() + world::with(|it| allowance(wait, it, since));
+        let limit = contract::latency_max() + world::with(|it| allowance(caller, wait, it, since));
         if now >= contract::due_at(last_cause.map_or(since, |it| it.1), limit) {
             let excuse = match last_cause {
                 Some((it, end)) => format!("its last cause ({}) ended at {end:.2?}", it.name()),
@@ -94,7 +103,7 @@ mod tests {
     use quorate_sim::engine::check::client::Scope;
 
     use super::*;
-    use crate::features::{Features, Route};
+    use crate::features::Features;
     use crate::member::Role;
     use crate::options::Options;
 

@@ -60,6 +60,9 @@ pub(crate) struct Member {
     pub(crate) responsive_since: Duration,
     /// Since when no path, in either direction, has connected the member to a majority.
     pub(crate) isolated_since: Option<Duration>,
+    /// An isolated member may miss a cancellation, so it does not propose a lost write again. This
+    /// is the end of the latest such period.
+    pub(crate) forgoes_retries_until: Option<Duration>,
     /// Since when the running node has known no leader.
     pub(crate) leaderless_since: Option<Duration>,
     /// Since when the member has been down, paused or isolated.

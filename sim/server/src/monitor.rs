@@ -134,15 +134,14 @@ fn report_machines(world: &mut World, cluster: &Cluster, blocked: &Links) {
             world.disturb(Condition::Damage, machine);
         }
         let is_isolated = !is_reconfiguring && !reaches_majority(world, machine, &voters, blocked);
-        if is_isolated && is_up {
-            // The member may miss a cancellation, so it does not propose a lost write again.
-            world.lose_proposals(RECOVERY);
-        }
         let is_absent = is_spare && !is_reconfiguring
             || is_isolated
             || cluster.is_paused(machine)
             || cluster.is_down(machine);
         let member = &mut world.members[machine];
+        if is_isolated && is_up {
+            member.forgoes_retries_until = Some(now + RECOVERY);
+        }
         member.isolated_since = is_isolated.then(|| member.isolated_since.unwrap_or(now));
         member.absent_since = is_absent.then(|| member.absent_since.unwrap_or(now));
         if !is_up || member.ready_since.is_none() {

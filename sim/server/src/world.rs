@@ -76,7 +76,7 @@ pub struct World {
     pub(crate) settled_at: Duration,
     /// When the last data that a slow link has delayed must have arrived.
     pub(crate) delayed_until: Duration,
-    /// The end of the latest message loss, snapshot install or isolation. Each can lose a proposal.
+    /// The end of the latest message loss or snapshot install, either of which can lose a proposal.
     pub(crate) lossy_until: Option<Duration>,
     pub(crate) storage: Storage,
     /// When each client that only records its calls last finished one.
@@ -224,16 +224,11 @@ impl World {
     /// Records that `condition` holds from now on, for `length`.
     pub(crate) fn hold(&mut self, condition: Condition, scope: Scope, length: Duration) {
         if condition == Condition::MessageLoss {
-            self.lose_proposals(length);
+            self.lossy_until = self.lossy_until.max(Some(self.now() + length));
         }
         let now_ns = self.now_ns();
         self.contract
             .hold(condition, scope, now_ns..=now_ns + length.as_nanos() as u64);
-    }
-
-    /// Records that a write can be lost for good from now on, for `length`.
-    pub(crate) fn lose_proposals(&mut self, length: Duration) {
-        self.lossy_until = self.lossy_until.max(Some(self.now() + length));
     }
 
     pub(crate) fn disturb(&mut self, condition: Condition, machine: usize) {

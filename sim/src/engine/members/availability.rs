@@ -34,8 +34,10 @@ impl World {
     /// Handles the exit of a member that does not lead. If a peer still follows it, its report that
     /// it has stepped down can arrive after the early election, which then counts as a move.
     pub(crate) fn on_former_leader_exit(&mut self, member: MemberId) {
-        let machines = &self.cx.machines;
-        let follows = |peer| machines.process(peer).node.leader() == Some(member);
+        let (machines, network) = (&self.cx.machines, &self.cx.network);
+        let follows = |peer| {
+            network.is_linked(member, peer) && machines.process(peer).node.leader() == Some(member)
+        };
         if machines.running().into_iter().any(follows) {
             self.majority.on_automatic_move(&self.cx);
         }
