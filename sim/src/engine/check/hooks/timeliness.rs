@@ -116,6 +116,11 @@ impl Timeliness {
         self.processes[&member].hash_checks.is_repairing()
     }
 
+    /// Returns whether `leader` has no snapshot to send until it retries a failed checkpoint.
+    pub(crate) fn delays_snapshot(&self, leader: MemberId) -> bool {
+        self.processes[&leader].checkpoints.delays_snapshot
+    }
+
     #[cfg(test)]
     pub(crate) fn on_damaged_checkpoint(&mut self, member: MemberId) {
         self.processes[&member].checkpoints.on_damage();

@@ -70,6 +70,11 @@ pub(crate) fn sample_conditions(cx: &mut Context) {
     use Condition::*;
     let (checks, members) = (&cx.checks, cx.machines.members());
     let mut held: Vec<(Condition, Scope)> = Vec::new();
+    // The backoff after failed checkpoints outlasts their cause.
+    let delaying = cx
+        .leader()
+        .filter(|it| checks.timeliness.delays_snapshot(*it));
+    let snapshot_index = delaying.map_or(0, |it| cx.machines[&it].checkpoint_index);
     for (&id, machine) in cx.machines.iter() {
         if machine.is_lost && checks.is_removed(id) {
             continue;
@@ -83,6 +88,11 @@ pub(crate) fn sample_conditions(cx: &mut Context) {
         let states = [
             (process.is_none(), Down, own),
             (machine.is_paused, Paused, own),
+            (
+                process.is_some() && checks.raft.position(id).applied < snapshot_index,
+                SlowDisk,
+                own,
+            ),
             (
                 machine.settings.storage.turn_ns > cx.setup.slow_ns(),
                 Overload,

@@ -52,6 +52,8 @@ pub(crate) struct CheckpointSchedule {
     /// The outcome of the checkpoint in progress, while it waits in the node's inbox.
     outcome: Option<bool>,
     failed_at: Option<Time>,
+    /// Whether a follower's snapshot waits for the end of the backoff.
+    pub(crate) delays_snapshot: bool,
     by_size: Pending,
     by_age: Pending,
 }
@@ -109,6 +111,8 @@ impl CheckpointSchedule {
             self.is_writing = false;
             self.failed_at = (!is_written).then_some(step.now);
         }
+        let is_recent = |at| step.now.since(at) <= BACKOFF_MAX;
+        self.delays_snapshot = self.is_wanted && self.failed_at.is_some_and(is_recent);
         if let Some(index) = step.installed_snapshot() {
             self.restart(index, None);
         }
