@@ -4,11 +4,10 @@
 set -euo pipefail
 
 programs=(quorate quoratectl quorateutl quorate-sim quorate-sim-chaos quorate-sim-real)
-default=${CARGO_INSTALL_ROOT:-${CARGO_HOME:-$HOME/.cargo}}/bin
 
 usage() {
     echo "usage: $0 [DIRECTORY]"
-    echo "Installs ${programs[*]} in DIRECTORY, or in $default."
+    echo "Installs ${programs[*]} in DIRECTORY, or in Cargo's bin directory."
 }
 
 fail() {
@@ -21,7 +20,7 @@ case $#:${1:-} in
         usage
         exit
         ;;
-    0: | 1:[!-]*) directory=${1:-$default} ;;
+    0: | 1:[!-]*) directory=${1:-${CARGO_INSTALL_ROOT:-${CARGO_HOME:-${HOME:?pass a directory}/.cargo}}/bin} ;;
     *)
         usage >&2
         exit 2
@@ -31,16 +30,24 @@ esac
 # The build takes minutes, so check everything else first.
 command -v cargo >/dev/null || fail "cargo is not on the PATH; install Rust from https://rustup.rs"
 { mkdir -p "$directory" && [ -w "$directory" ]; } || fail "cannot write to $directory; pass another directory"
-directory=$(CDPATH='' cd "$directory" && pwd)
+directory=$(realpath "$directory")
+for program in "${programs[@]}"; do
+    [ ! -d "$directory/$program" ] || fail "$directory/$program is a directory; pass another directory"
+done
 
 # Cargo reads .cargo/config.toml only inside the checkout.
-CDPATH='' cd "$(dirname "$0")/.."
+cd "$(dirname "$(realpath "$0")")/.."
 # Cargo's settings decide where the binaries are, so take their paths from its messages.
 built=$(cargo build --release --locked --message-format=json-render-diagnostics "${programs[@]/#/--bin=}" |
     sed -n 's/.*"executable":"\([^"]*\)".*/\1/p')
+
+# If the volume fills up, the installed programs must stay intact.
+staged=$(mktemp -d "$directory/.quorate.XXXXXX")
+trap 'rm -rf "$staged"' EXIT
 while read -r program; do
-    install -m 755 "$program" "$directory"
+    install -m 755 "$program" "$staged"
 done <<<"$built"
+mv -f "$staged"/* "$directory"
 
 echo "Installed in $directory: ${programs[*]}"
 found=$(command -v quorate || true)

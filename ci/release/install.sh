@@ -2,6 +2,7 @@
 # Runs tools/install.sh, and uses its binaries outside the checkout: a put, and a scenario in simulation and with --real.
 # Usage: ci/release/install.sh [DIRECTORY]. With a directory, such as an unpacked archive, it uses the binaries there.
 set -euo pipefail
+bin=${1:+$(realpath "$1")}
 cd "$(dirname "$0")/../.."
 source ci/lib/tools.sh
 
@@ -11,11 +12,14 @@ work=$(mktemp -d)
 member=
 trap '[ -z "$member" ] || kill "$member"; wait; rm -rf "$work"' EXIT
 
-if [ $# = 0 ]; then
+if [ -z "$bin" ]; then
     # A relative directory must not end up inside the checkout.
     (cd "$work" && "$OLDPWD/tools/install.sh" "my bin")
+    bin="$work/my bin"
 fi
-PATH=$(realpath "${1:-$work/my bin}"):$PATH
+# A missing binary must not be taken from elsewhere on the PATH.
+ls "$bin"/quorate{,ctl,utl,-sim,-sim-chaos,-sim-real}
+PATH=$bin:$PATH
 cp scenarios/leader-power-loss.toml "$work"
 cd "$work"
 
