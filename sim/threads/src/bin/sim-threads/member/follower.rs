@@ -1,6 +1,7 @@
-//! A real node that follows a scripted leader. Its clock never advances, so it never campaigns.
+//! A real node that follows a scripted leader. No run lasts a tick, so it never campaigns.
 
 use std::num::NonZeroUsize;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_core::files::checkpoint::{Job, MemberRecord, SnapshotFileWriter};
@@ -18,6 +19,9 @@ use super::script::{BOOTSTRAP_INDEX, Script, TERM};
 const LEADER: MemberId = MemberId(1);
 const MEMBER: MemberId = MemberId(2);
 const CLUSTER: ClusterId = ClusterId(1);
+const TICK: Duration = Duration::from_secs(3600);
+/// The clock advances only during a compaction, by enough to end the pause after each of its steps.
+const COMPACTION_STEP: Duration = Duration::from_millis(20);
 
 pub(super) struct Follower {
     pub(super) node: Node,
@@ -25,6 +29,7 @@ pub(super) struct Follower {
     replica: Replica<TestDisk>,
     /// The index of the last entry that the node has received.
     received: usize,
+    now: Time,
 }
 
 /// The outputs of one flush that concern other threads.
@@ -65,6 +70,7 @@ impl Follower {
         let recovered = Recovered::fresh(&members, lease::Config::default());
         let config = Config {
             rows_per_flush,
+            tick: TICK,
             ..Config::minimal(MEMBER, CLUSTER)
         };
         let mut follower = Self {
@@ -72,13 +78,14 @@ impl Follower {
             replica: empty.begin(metadata).expect("the disk has no faults"),
             disk,
             received: BOOTSTRAP_INDEX,
+            now: Time(0),
         };
         while follower.flush().has_work {}
         follower
     }
 
     pub(super) fn handle(&mut self, input: Input) {
-        self.node.handle(Time(0), input);
+        self.node.handle(self.now, input);
     }
 
     /// Receives and commits the script's entries up to index `last`.
@@ -138,6 +145,10 @@ impl Follower {
 
     /// Flushes the node once, and performs its WAL writes.
     pub(super) fn flush(&mut self) -> Flushed {
+        if self.node.counts().is_compacting {
+            self.now = self.now.after(COMPACTION_STEP);
+            self.handle(Input::Wake);
+        }
         let (mut outputs, mut work, mut flushed) = (Vec::new(), Vec::new(), Flushed::default());
         self.node.flush(&mut outputs);
         for output in outputs {
