@@ -20,7 +20,7 @@ fi
 # A missing binary must not be taken from elsewhere on the PATH.
 ls "$bin"/quorate{,ctl,utl,-sim,-sim-chaos,-sim-real}
 PATH=$bin:$PATH
-cp scenarios/leader-power-loss.toml "$work"
+cp scenarios/killed-leader.toml "$work"
 cd "$work"
 
 quorate --log-level error --listen-client-urls unix://client:1 --advertise-client-urls unix://client:1 \
@@ -33,6 +33,6 @@ quoratectl snapshot save backup.db
 quorateutl snapshot status backup.db
 unset "${!ETCDCTL_@}"
 
-quorate-sim run leader-power-loss.toml --seed 0
-quorate-sim run leader-power-loss.toml --seed 0 --real
+quorate-sim run killed-leader.toml --seed 0
+quorate-sim run killed-leader.toml --seed 0 --real
 quorate-sim chaos --seed 0 --faults none -- quoratectl put greeting hello
