@@ -76,6 +76,8 @@ pub struct LogChecker {
     /// The number of checks performed for each property that `quorate-sim-clients` (this crate)
     /// defines.
     pub own: CheckCounts,
+    /// Whether some members ran the previous release.
+    pub is_upgrade: bool,
 }
 
 impl LogChecker {
@@ -118,6 +120,7 @@ impl LogChecker {
             facts: Facts::new(),
             own: CheckCounts::default(),
             blamed: None,
+            is_upgrade: false,
         }
     }
 

@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use prost::Message as _;
 use quorate_core::primitives::error::RequestError;
 use quorate_core::protocol::interface::Response;
+use quorate_proto::etcdserverpb::request_op::Request as Operation;
 use quorate_proto::v3lockpb::LockRequest;
 use quorate_proto::{errors, etcdserverpb as pb};
 use quorate_sim::engine::check::Checked;
@@ -14,6 +15,10 @@ use quorate_sim::oracle::model::Applied;
 use super::LogChecker;
 use crate::history::{Call, Outcome, Request};
 use crate::requests::REQUEST_BYTES_MAX;
+
+/// Release 0.1.4 rejects a transaction that deletes an open-ended range and puts a key in it. Delete
+/// this exemption once upgrades start from a later release.
+pub(super) const OLD_DUPLICATE_KEY: &str = "exempt: 0.1.4 rejects a put in an open-ended delete";
 
 impl LogChecker {
     /// Checks that each entry of a key-value write has a call of its own. Returns the earliest time
@@ -70,6 +75,13 @@ impl LogChecker {
         error: &str,
         states: RangeInclusive<u64>,
     ) -> Checked {
+        if self.is_upgrade
+            && error == errors::DUPLICATE_KEY
+            && matches!(&call.request, Request::Txn(txn) if puts_in_open_ended_delete(txn))
+        {
+            *self.own.0.entry(OLD_DUPLICATE_KEY).or_default() += 1;
+            return Ok(());
+        }
         let (first, last, model) = (*states.start(), *states.end(), self.ledger.model());
         let fits = |it: &RequestError| it.message() == error;
         let mut stores = states.filter_map(|it| self.ledger.revisions_at(it));
@@ -115,6 +127,28 @@ impl LogChecker {
     fn result(&self, index: u64) -> Option<&Applied> {
         Some(&self.ledger.get(index)?.applied.as_ref()?.1)
     }
+}
+
+fn puts_in_open_ended_delete(txn: &pb::TxnRequest) -> bool {
+    [&txn.success, &txn.failure].into_iter().any(|branch| {
+        let mut pending: Vec<_> = branch.iter().collect();
+        let (mut deleted_from, mut put) = (Vec::new(), Vec::new());
+        while let Some(operation) = pending.pop() {
+            match &operation.request {
+                Some(Operation::RequestDeleteRange(it)) if it.range_end[..] == [0] => {
+                    deleted_from.push(&it.key);
+                }
+                Some(Operation::RequestPut(it)) => put.push(&it.key),
+                Some(Operation::RequestTxn(it)) => {
+                    pending.extend(it.success.iter().chain(&it.failure))
+                }
+                _ => {}
+            }
+        }
+        deleted_from
+            .iter()
+            .any(|first| put.iter().any(|key| key >= first))
+    })
 }
 
 /// NOSPACE does not count, because etcd applies the write that exceeds the quota and then fails it.

@@ -261,6 +261,36 @@ fn a_refusal_must_be_true_during_its_call() {
 }
 
 #[test]
+fn only_an_upgrade_excuses_a_rejected_put_in_an_open_ended_delete() {
+    use pb::request_op::Request::{RequestDeleteRange, RequestPut};
+
+    let exemptions = |is_upgrade, deleted_from: &'static str| {
+        let delete = pb::DeleteRangeRequest {
+            key: deleted_from.into(),
+            range_end: "\0".into(),
+            prev_kv: false,
+        };
+        let operations = [RequestDeleteRange(delete), RequestPut(put("a"))];
+        let txn = pb::TxnRequest {
+            failure: operations
+                .map(|it| pb::RequestOp { request: Some(it) })
+                .into(),
+            ..pb::TxnRequest::default()
+        };
+        let refused = Outcome::Refused(errors::DUPLICATE_KEY.into());
+        let mut checker = new_checker(Vec::new());
+        checker.is_upgrade = is_upgrade;
+        let verdict = checker.check_calls(&[call(Request::Txn(txn), refused, 0)]);
+        verdict
+            .map(|()| checker.own.0[refusals::OLD_DUPLICATE_KEY])
+            .map_err(|it| it.property())
+    };
+    assert_eq!(exemptions(true, "a"), Ok(1));
+    assert_eq!(exemptions(true, "z"), Err("refusal.true"));
+    assert_eq!(exemptions(false, "a"), Err("refusal.true"));
+}
+
+#[test]
 fn only_nospace_may_refuse_an_applied_write() {
     let write = Request::Put(put("a"));
     let check = |outcome| check_history(log(&[&write]), vec![call(write.clone(), outcome, 0)]);

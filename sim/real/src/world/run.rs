@@ -286,7 +286,15 @@ async fn run_phases(config: &RunConfig, old_binary: Option<PathBuf>) -> Result<R
     let availability = journal.measure(|it, _| std::mem::take(it));
     let mut checker = None;
     if outcome.is_ok() {
-        outcome = converge_and_check(config, &recorder, &cluster, &mut faults, &mut checker).await;
+        outcome = converge_and_check(
+            config,
+            &recorder,
+            &cluster,
+            &mut faults,
+            &mut checker,
+            is_upgrade,
+        )
+        .await;
     }
     drop(tasks);
     let client_history = recorder.history().clone();
@@ -366,6 +374,7 @@ async fn converge_and_check(
     cluster: &RefCell<Cluster>,
     faults: &mut FaultInjector,
     checker_slot: &mut Option<LogChecker>,
+    is_upgrade: bool,
 ) -> Checked {
     let timeouts = ConvergenceTimeouts {
         deadline: Instant::now() + WAIT_TIMEOUT,
@@ -385,6 +394,7 @@ async fn converge_and_check(
         let settling = convergence::wait_for_convergence(&members, &timeouts);
         let applied = faults.supervise(settling).await?;
         let checker = checker_slot.insert(read_logs(config, recorder, &cluster.borrow(), applied)?);
+        checker.is_upgrade = is_upgrade;
         let verdict = convergence::check_final_state(checker, &members, recorder, &timeouts).await;
         // A request that a partition delayed can commit seconds after the partition heals. If the
         // Raft log grew during the check, discard the verdict and check again.
