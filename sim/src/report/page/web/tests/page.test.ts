@@ -188,6 +188,11 @@ test("events are found by words, member, key, entry and kind, and the table has 
     await page.getByText(`of ${found} events`).waitFor();
     return found;
   };
+  // Typed text takes effect after a delay, and `narrow` would mistake that change for its own.
+  const clear = async (label: string) => {
+    await page.getByLabel(label).fill("");
+    await status.filter({ hasText: /^10000 events/ }).waitFor();
+  };
   const [key] = await page.getByLabel("Key", { exact: true }).locator("option:nth-child(2)").allInnerTexts();
   const ofKey = await narrow(() => page.getByLabel("Key", { exact: true }).selectOption(key!));
   const ofBoth = await narrow(() => page.getByLabel("Member or client").selectOption("m1"));
@@ -197,9 +202,9 @@ test("events are found by words, member, key, entry and kind, and the table has 
   await narrow(() => page.getByLabel("Log index").fill("800"));
   for (const text of await page.locator("table.events tbody tr").allInnerTexts())
     assert.match(text, /entr|put|get|delete|if|txn|lease|compact/);
-  await page.getByLabel("Log index").fill("");
+  await clear("Log index");
   await narrow(() => page.getByLabel("Search events").fill("completes WAL writes"));
-  await page.getByLabel("Search events").fill("");
+  await clear("Search events");
   await page.getByText("Event types", { exact: true }).click();
   await narrow(() => page.getByRole("checkbox", { name: "messages" }).uncheck());
   assert.equal(await page.locator("table.events td:last-child", { hasText: "messages" }).count(), 0);
