@@ -282,7 +282,7 @@ fn an_analyzed_failure_starts_with_five_lines_whose_command_reproduces_it() {
         ),
         (
             "B08",
-            "1",
+            "21",
             "Data loss on restart (durable.recovered)",
             "power loss",
         ),
