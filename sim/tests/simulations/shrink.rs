@@ -106,8 +106,12 @@ fn failures_are_grouped_by_bug() {
         .map(|it| grouping.bugs_of(it))
         .collect();
     assert!(groups.iter().all(|bugs| bugs.len() == 1), "{groups:?}");
-    // Allow one of the 20 failures to end up in a group of its own.
-    assert!(grouping.correct_count() >= 19, "{groups:?}");
+    for bug in ["B09", "B10", "B17"] {
+        assert!(groups.contains(&vec![(bug, 5)]), "{groups:?}");
+    }
+    // If power fails within the step that B08 damages, the damage first shows at the next start.
+    // About one in five of its failures therefore forms another group.
+    assert!(grouping.correct_count() >= 18, "{groups:?}");
 }
 
 #[test]

@@ -59,6 +59,8 @@ fn requirements(bug: Bug, property: &str, step_kind: StepKind) -> &'static [Requ
         // fault is required if the bug shows when a member writes a checkpoint (`StepKind::Checkpoint`),
         // because the simulator loads each new checkpoint to verify it.
         Bug::RevisionFromRows if step_kind == StepKind::Checkpoint => &[],
+        // A check of the disk between the write and its fsync sees the erased tail without a fault.
+        Bug::SuffixDeletedFirst if property == "durable.platter" => &[],
         Bug::EarlierTermsCommitted
         | Bug::SnapshotsShareFile
         | Bug::CheckpointDuringInstall
