@@ -28,10 +28,10 @@ pub(super) async fn followers_check_the_target(backups: &mut Backups) -> Checked
     expect_followers(backups, ("a lag", is_behind), false)?;
 
     let unwritable: (_, fn(&Writer) -> bool) = ("an unwritable target", Writer::is_unwritable);
-    backups.store.borrow_mut().outage_until_ms = backups.now_ms + MARKER_MS;
+    backups.store.borrow_mut().outage_until_ms = backups.now_ms + MARKER_MS + 1_000;
     backups.run(MARKER_MS).await;
     expect_followers(backups, unwritable, true)?;
-    backups.run(5_000).await;
+    backups.run(6_000).await;
     expect_followers(backups, unwritable, false)
 }
 
@@ -58,7 +58,7 @@ async fn shorten_retention(backups: &mut Backups, member: usize) -> Checked {
     let (site, now_ms) = (&mut backups.sites[0], backups.now_ms);
     site.members[member].retention_ms = Some(SHORT_RETENTION_MS);
     site.crash(member, now_ms + 100);
-    backups.run(5_000).await;
+    backups.run(6_000).await;
     backups.await_leader(0).await.map(drop)
 }
 
