@@ -58,7 +58,7 @@ async fn shorten_retention(backups: &mut Backups, member: usize) -> Checked {
     let (site, now_ms) = (&mut backups.sites[0], backups.now_ms);
     site.members[member].retention_ms = Some(SHORT_RETENTION_MS);
     site.crash(member, now_ms + 100);
-    backups.run(6_000).await;
+    backups.run(5_000).await;
     backups.await_leader(0).await.map(drop)
 }
 
