@@ -239,6 +239,20 @@ fn leadership_transfer_skips_an_unreachable_member() {
 }
 
 #[test]
+fn leadership_transfer_finds_a_successor_at_any_time_between_quorum_checks() {
+    // The 10 ms steps cover a whole election timeout.
+    for steps in 0..=100 {
+        let (mut cluster, leader) = Cluster::with_leader(3);
+        cluster.run_steps(steps);
+        let response = cluster.call(leader, Request::TransferLeader(None));
+        let Ok(Response::LeaderTransferred(successor)) = response else {
+            panic!("{response:?} after {steps} steps");
+        };
+        assert_ne!(successor, MemberId(leader), "after {steps} steps");
+    }
+}
+
+#[test]
 fn a_request_without_a_quorum_times_out_with_etcds_error() {
     let (mut cluster, leader) = Cluster::with_leader(3);
     cluster.nodes.retain(|id, _| *id == leader);

@@ -41,19 +41,23 @@ pub(super) struct TransferState {
 }
 
 impl Consensus {
-    /// Returns the best target for a leadership transfer. The candidates are the recently active
-    /// voters other than this member. A voter in the `Replicate` state is preferred, and then the
-    /// voter with the highest match index.
+    /// Returns the best target for a leadership transfer among the other voters. It prefers one
+    /// that was recently active, then one in the `Replicate` state, and then the longest log.
     pub(crate) fn best_successor(&self) -> Option<MemberId> {
         let prs = self.raw.raft.prs();
         let voters = prs.conf().voters();
-        let others = prs.iter().filter(|(id, _)| **id != self.member);
-        let active = others.filter(|(id, it)| voters.contains(**id) && it.recent_active);
-        // Prefer a voter in the `Replicate` state: a dead member stays `recent_active` for an
-        // election timeout, but leaves `Replicate` as soon as it is reported unreachable. The ID
-        // breaks ties, so the result does not depend on map order.
-        let scores = active.map(|(id, it)| (it.state == ProgressState::Replicate, it.matched, *id));
-        scores.max().map(|(_, _, id)| MemberId(id))
+        let others = prs
+            .iter()
+            .filter(|(id, _)| **id != self.member && voters.contains(**id));
+        // Neither sign is enough. Each quorum check clears `recent_active` for a round trip, and a
+        // dead member keeps it until that check, but leaves `Replicate` once it is unreachable.
+        let scores = others.filter_map(|(id, it)| {
+            let is_replicating = it.state == ProgressState::Replicate;
+            // The ID breaks ties, so the result does not depend on map order.
+            let score = (it.recent_active, is_replicating, it.matched, *id);
+            (it.recent_active || is_replicating).then_some(score)
+        });
+        scores.max().map(|(.., id)| MemberId(id))
     }
 
     pub(crate) fn transfer_leader(&mut self, to: MemberId) {
