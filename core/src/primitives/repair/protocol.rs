@@ -107,6 +107,9 @@ pub struct RunningPeer {
     /// Whether the peer has yet to see the cluster's first election.
     pub(crate) is_pristine: bool,
     pub(crate) members: Vec<ListedMember>,
+    /// The IDs of the members that the peer knows to be removed. etcd and 0.1.4 report none.
+    #[serde(default)]
+    pub(crate) removed: Vec<u64>,
     pub(crate) verdict: Verdict,
 }
 
@@ -156,13 +159,14 @@ impl PeerState {
     /// Describes a peer that lacks the rejoin protocol, from its response to `GET /members`.
     pub fn unsupported(cluster: ClusterId, members: &[pb::Member]) -> Self {
         let is_pristine = members.iter().all(|it| it.client_urls.is_empty());
-        Self::running(cluster, is_pristine, members, Verdict::Unsupported)
+        Self::running(cluster, is_pristine, members, &[], Verdict::Unsupported)
     }
 
     pub(crate) fn running(
         cluster: ClusterId,
         is_pristine: bool,
         members: &[pb::Member],
+        removed: &[MemberId],
         verdict: Verdict,
     ) -> Self {
         let listed = members.iter().map(|member| ListedMember {
@@ -176,6 +180,7 @@ impl PeerState {
             cluster: cluster.0,
             is_pristine,
             members: listed.collect(),
+            removed: removed.iter().map(|it| it.0).collect(),
             verdict,
         })
     }

@@ -77,7 +77,8 @@ impl Node {
             .on_request(cx, agreement, request, is_at_address);
         // Bootstrap uses term 1, and so does a restore, which has data. A join starts at term 0.
         let is_pristine = cx.consensus.term() == Term(1) && cx.state.store.revision().0 <= 1;
-        let members = &self.announcer.lists().members;
-        PeerState::running(cx.config.cluster, is_pristine, members, verdict)
+        let lists = self.announcer.lists();
+        let (members, removed) = (&lists.members, &lists.removed);
+        PeerState::running(cx.config.cluster, is_pristine, members, removed, verdict)
     }
 }

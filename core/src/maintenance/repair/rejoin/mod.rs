@@ -302,8 +302,7 @@ impl Joiner {
             .peers
             .running()
             .any(|it| it.verdict == Verdict::Unsupported);
-        let longest = self.peers.running().max_by_key(|peer| peer.members.len());
-        let members = longest.map_or(&[][..], |peer| &peer.members);
+        let members = self.peers.newest_list();
         let voters: Vec<_> = members.iter().filter(|member| member.is_voter).collect();
         let entries: Vec<_> = self
             .peers

@@ -89,6 +89,16 @@ impl Peers {
         })
     }
 
+    /// Returns the most recent member list of a running peer. A list that holds a removed member is
+    /// outdated, and the others can differ only by additions.
+    pub(super) fn newest_list(&self) -> &[ListedMember] {
+        let is_removed =
+            |it: &ListedMember| self.running().any(|peer| peer.removed.contains(&it.id));
+        let lists = self.running().map(|peer| &peer.members[..]);
+        let newest = lists.max_by_key(|list| (!list.iter().any(is_removed), list.len()));
+        newest.unwrap_or_default()
+    }
+
     /// Returns this member's entry in the member list of `peer`.
     pub(super) fn own_entry<'a>(&self, peer: &'a RunningPeer) -> Option<&'a ListedMember> {
         let mut members = peer.members.iter();

@@ -61,7 +61,7 @@ fn members(change: impl FnOnce(&mut pb::Member)) -> Vec<pb::Member> {
 
 fn running(verdict: Verdict) -> Option<PeerState> {
     let members = members(|_| {});
-    Some(PeerState::running(CLUSTER, false, &members, verdict))
+    Some(PeerState::running(CLUSTER, false, &members, &[], verdict))
 }
 
 fn etcd(change: impl FnOnce(&mut pb::Member)) -> Option<PeerState> {
@@ -123,7 +123,7 @@ fn bootstrap_waits_until_every_peer_has_checked_its_own_peers() {
 /// Returns the state of a member of a new cluster that has stored data before m1 could start.
 fn running_without_m1(verdict: Verdict) -> Option<PeerState> {
     let members = members(|it| it.client_urls.clear());
-    Some(PeerState::running(CLUSTER, false, &members, verdict))
+    Some(PeerState::running(CLUSTER, false, &members, &[], verdict))
 }
 
 #[test]
@@ -217,7 +217,15 @@ fn a_member_that_an_operator_added_joins_etcd_once_a_quorum_lists_it_as_new() {
 #[test]
 fn an_added_voter_that_the_quorum_needs_starts_without_a_leader() {
     let mut list = members(|it| (it.name, it.client_urls) = Default::default());
-    let peer = |list: &[_]| Some(PeerState::running(CLUSTER, false, list, Verdict::NotLeader));
+    let peer = |list: &[_]| {
+        Some(PeerState::running(
+            CLUSTER,
+            false,
+            list,
+            &[],
+            Verdict::NotLeader,
+        ))
+    };
     let step = poll(&mut empty(1), 0, [peer(&list), peer(&list)]);
     assert_starts(&step, "wait: no leader");
     list.push(pb::Member {
@@ -228,6 +236,19 @@ fn an_added_voter_that_the_quorum_needs_starts_without_a_leader() {
     assert_starts(&poll(&mut empty(1), 0, [peer(&list), None]), "wait");
     let step = poll(&mut empty(1), 0, [peer(&list), peer(&list)]);
     assert_starts(&step, "set aside: an operator has added");
+}
+
+#[test]
+fn the_longer_list_of_a_removed_peer_does_not_keep_an_added_voter_waiting() {
+    let list = members(|it| (it.name, it.client_urls) = Default::default());
+    let step = |removed: &[MemberId]| {
+        let m2 = PeerState::running(CLUSTER, false, &list[..2], removed, Verdict::NotLeader);
+        let m3 = PeerState::running(CLUSTER, false, &list, &[], Verdict::NotLeader);
+        poll(&mut empty(1), 0, [Some(m2), Some(m3)])
+    };
+    assert_starts(&step(&[MemberId(3)]), "set aside: an operator has added");
+    // Here, m2 may only have missed the addition of m3.
+    assert_starts(&step(&[MemberId(9)]), "wait: no leader");
 }
 
 #[test]
@@ -325,6 +346,7 @@ fn only_a_voter_can_show_that_an_added_member_has_never_run() {
             CLUSTER,
             false,
             &members,
+            &[],
             Verdict::NotLeader,
         ))
     };
