@@ -36,7 +36,7 @@ fn accepted_txn_is_decoded_and_applied_at_any_depth() {
         let read = read(entry).unwrap().unwrap();
         let txn = read.txn.unwrap();
         let (mut store, mut lessor) = (Store::new(), Lessor::default());
-        let response = kv::txn(&mut store, &mut lessor, &txn, ResponseMode::Wanted).unwrap();
+        let response = kv::tests::txn(&mut store, &mut lessor, &txn, ResponseMode::Wanted).unwrap();
         assert_eq!(store.view().get(b"deep").unwrap().unwrap().value, "v");
         // Cloning, formatting and encoding also recurse, and must not overflow the stack.
         assert_eq!(txn.clone(), txn);

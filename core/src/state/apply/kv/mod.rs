@@ -14,7 +14,7 @@ mod operations;
 #[cfg(test)]
 mod step_tests;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 mod txn;
 
 use std::task::Poll;
@@ -23,24 +23,12 @@ use quorate_proto::etcdserverpb as pb;
 
 use crate::primitives::error::RequestError;
 use crate::primitives::types::{LeaseId, Revision};
-use crate::store::lease::Lessor;
-use crate::store::mvcc::{Budget, Store, header};
+use crate::store::mvcc::{Store, header};
 pub use operations::ResponseMode;
 pub(crate) use operations::{Progress, Step};
 pub(crate) use txn::poll_txn;
 #[cfg(feature = "museum")]
 pub(crate) use txn::{Branch, Operation};
-
-/// Applies a put.
-pub fn put(
-    store: &mut Store,
-    lessor: &mut Lessor,
-    request: &pb::PutRequest,
-) -> Result<pb::PutResponse, RequestError> {
-    in_one_step(lessor, ResponseMode::Wanted, |step| {
-        poll_put(store, step, request)
-    })
-}
 
 /// Applies a put, unless it has to wait for a cold or damaged value.
 pub(crate) fn poll_put(
@@ -52,18 +40,6 @@ pub(crate) fn poll_put(
     operations::put_in_txn(&mut store.begin(), step, request)
 }
 
-/// Applies a `DeleteRange` request.
-pub fn delete_range(
-    store: &mut Store,
-    lessor: &mut Lessor,
-    request: &pb::DeleteRangeRequest,
-    response_mode: ResponseMode,
-) -> Result<pb::DeleteRangeResponse, RequestError> {
-    in_one_step(lessor, response_mode, |step| {
-        poll_delete_range(store, step, request)
-    })
-}
-
 /// Applies one step of a `DeleteRange` request.
 pub(crate) fn poll_delete_range(
     store: &mut Store,
@@ -72,20 +48,6 @@ pub(crate) fn poll_delete_range(
 ) -> Poll<Result<pb::DeleteRangeResponse, RequestError>> {
     let polled = step.write(store, |step, txn| step.delete_range(txn, request));
     polled.map_ok(|(response, _)| response)
-}
-
-/// Applies a transaction.
-///
-/// All compares, including nested ones, are evaluated against the state before the transaction. The
-/// operations of the chosen branch are validated against that same state. Once they pass
-/// validation, executing them cannot fail.
-pub fn txn(
-    store: &mut Store,
-    lessor: &mut Lessor,
-    request: &pb::TxnRequest,
-    response_mode: ResponseMode,
-) -> Result<pb::TxnResponse, RequestError> {
-    in_one_step(lessor, response_mode, |step| poll_txn(store, step, request))
 }
 
 /// Applies a compaction. From now on, reads below the compaction revision fail. The compacted key
@@ -110,20 +72,5 @@ pub(crate) fn poll_revoke(
     let polled = step.write(store, |step, txn| step.revoke(txn, id));
     polled.map_ok(|((), revision)| pb::LeaseRevokeResponse {
         header: Some(header(revision.0)),
-    })
-}
-
-fn in_one_step<T>(
-    lessor: &mut Lessor,
-    mode: ResponseMode,
-    poll: impl FnOnce(&mut Step<'_>) -> Poll<Result<T, RequestError>>,
-) -> Result<T, RequestError> {
-    Budget::unlimited(|budget| {
-        poll(&mut Step {
-            lessor,
-            mode,
-            progress: &mut Progress::default(),
-            budget,
-        })
     })
 }

@@ -100,7 +100,7 @@ fn state_with_keys() -> State {
             ["old", "stale"][number as usize % 2],
             number % 3,
         );
-        super::put(&mut state.store, &mut state.lessor, &put).unwrap();
+        super::tests::put(&mut state.store, &mut state.lessor, &put).unwrap();
     }
     state
 }

@@ -12,7 +12,54 @@ use quorate_proto::etcdserverpb::response_op::Response;
 
 use super::*;
 use crate::primitives::types::Time;
+use crate::store::lease::Lessor;
+use crate::store::mvcc::Budget;
 use crate::testing::requests::{compare_request, delete_request, op, put_request, txn_request};
+
+fn in_one_step<T>(
+    lessor: &mut Lessor,
+    mode: ResponseMode,
+    poll: impl FnOnce(&mut Step<'_>) -> Poll<Result<T, RequestError>>,
+) -> Result<T, RequestError> {
+    Budget::unlimited(|budget| {
+        poll(&mut Step {
+            lessor,
+            mode,
+            progress: &mut Progress::default(),
+            budget,
+        })
+    })
+}
+
+pub(super) fn put(
+    store: &mut Store,
+    lessor: &mut Lessor,
+    request: &pb::PutRequest,
+) -> Result<pb::PutResponse, RequestError> {
+    in_one_step(lessor, ResponseMode::Wanted, |step| {
+        poll_put(store, step, request)
+    })
+}
+
+fn delete_range(
+    store: &mut Store,
+    lessor: &mut Lessor,
+    request: &pb::DeleteRangeRequest,
+    response_mode: ResponseMode,
+) -> Result<pb::DeleteRangeResponse, RequestError> {
+    in_one_step(lessor, response_mode, |step| {
+        poll_delete_range(store, step, request)
+    })
+}
+
+pub(in crate::state::apply) fn txn(
+    store: &mut Store,
+    lessor: &mut Lessor,
+    request: &pb::TxnRequest,
+    response_mode: ResponseMode,
+) -> Result<pb::TxnResponse, RequestError> {
+    in_one_step(lessor, response_mode, |step| poll_txn(store, step, request))
+}
 
 type TxnResult = Result<pb::TxnResponse, RequestError>;
 

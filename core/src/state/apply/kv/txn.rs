@@ -15,7 +15,11 @@ use crate::primitives::error::RequestError;
 use crate::store::lease::Lessor;
 use crate::store::mvcc::{Budget, Store, WriteTxn, header};
 
-/// Applies one step of a transaction; see [`super::txn`].
+/// Applies one step of a transaction.
+///
+/// All compares, including nested ones, are evaluated against the state before the transaction. The
+/// operations of the chosen branch are validated against that same state. Once they pass
+/// validation, executing them cannot fail.
 pub(crate) fn poll_txn(
     store: &mut Store,
     step: &mut Step<'_>,
