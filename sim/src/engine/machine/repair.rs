@@ -29,7 +29,7 @@ pub(crate) struct DamageSearch {
     pub(crate) reported: Vec<FileDamage>,
     /// The value queries whose responses are on their way.
     fetches: Vec<Fetch>,
-    /// The value that the node asked for most recently.
+    /// The value that the node, or a checkpoint that failed, asked for most recently.
     pub(crate) last_wanted: Option<ValueId>,
     /// The number of damaged values that the node stopped needing in its latest step.
     pub(crate) repaired_values: usize,

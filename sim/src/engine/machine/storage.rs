@@ -177,11 +177,17 @@ impl<S, E> Machine<S, E> {
         let process = self.process_mut();
         let job = process.checkpoint.take().expect("a checkpoint is pending");
         let (index, snapshots) = (job.index(), std::mem::take(&mut process.queued_snapshots));
+        let mut wanted = None;
         let fetch = |ids: &[ValueId]| {
+            // The checkpoint waits for the first value, and only reads the others ahead.
+            wanted = ids.first().copied();
             let copies = |id: &ValueId| Vec::from_iter(peers.iter().map(|it| it.copy_value(*id)));
             ids.iter().flat_map(copies).collect()
         };
         let (written, completion) = run_repairing_checkpoint(&mut self.disk, *job, fetch);
+        if written.is_err() && wanted.is_some() {
+            self.process_mut().damage_search.last_wanted = wanted;
+        }
         Checkpointed {
             completion,
             index,
