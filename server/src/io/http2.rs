@@ -26,7 +26,7 @@ use tonic::body::Body;
 use super::exchange::{self, RequestBody, Unsent};
 use super::stream_limit::StreamLimit;
 use super::streams::Streams;
-use super::{ClientIdentity, Traffic, endpoints};
+use super::{ClientIdentity, Traffic, endpoints, unread_body};
 use crate::admission::accounting;
 use crate::event_loop::scheduler::{self, Preemptible};
 use crate::event_loop::{CoalescingStream, LastRead};
@@ -210,7 +210,8 @@ async fn serve_http(
     services: Arc<Services>,
     request: Box<Request<RequestBody>>,
 ) -> Reply {
-    let mut response = endpoints::serve(kind, &identity, &services, request.map(Body::new)).await;
+    let serve = |request| endpoints::serve(kind, &identity, &services, request);
+    let mut response = unread_body::discard_after(*request, serve).await;
     let now = httpdate::fmt_http_date(SystemTime::now());
     let now = now.try_into().expect("a date is ASCII");
     response.headers_mut().insert(DATE, now);

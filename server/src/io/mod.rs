@@ -15,6 +15,7 @@ mod stream_limit;
 mod streams;
 #[cfg(test)]
 mod tests;
+mod unread_body;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
