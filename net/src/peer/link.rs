@@ -18,6 +18,7 @@ use super::codec::Stream;
 use super::duplicate::DuplicateDetector;
 use super::limits::{FORWARDED_MAX, PIPELINE_WORKERS, RENEWALS_MAX};
 use super::picker::EndpointPicker;
+use super::ping::Ping;
 use super::pipeline::{self, Pipeline};
 use super::renewals::RenewalBatches;
 use super::runtimes::AbortOnDrop;
@@ -43,6 +44,7 @@ pub(super) struct Link {
     pub(super) renewal_batches: Arc<RenewalBatches>,
     /// Limits the other forwarded requests separately, so that they cannot delay lease renewals.
     pub(super) request_permits: Arc<Semaphore>,
+    pub(super) ping: Arc<Ping>,
     /// Detects that two different processes are connecting with this peer's member ID.
     duplicates: Mutex<DuplicateDetector>,
     _tasks: AbortOnDrop,
@@ -107,6 +109,7 @@ impl Link {
             renewal_permits,
             renewal_batches: Arc::new(renewal_batches),
             request_permits: Arc::new(Semaphore::new(FORWARDED_MAX)),
+            ping: Arc::default(),
             duplicates: Mutex::default(),
             _tasks: AbortOnDrop(tasks),
         }

@@ -29,6 +29,7 @@ pub(crate) mod identity;
 mod json;
 mod link;
 mod picker;
+mod ping;
 mod pipeline;
 mod probe;
 pub mod probe_history;

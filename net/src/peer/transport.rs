@@ -23,6 +23,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, watch};
+use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::client::{CallError, PeerClient};
@@ -361,6 +362,21 @@ impl Transport {
             (member, None)
         });
         join_all(calls).await
+    }
+
+    /// Sends a small request to every peer that has none in flight. [`Self::has_responded_since`]
+    /// returns the result.
+    pub fn ping_peers(&self) {
+        for link in self.lock().members.values() {
+            link.ping.send(&self.shared, &link.picker);
+        }
+    }
+
+    /// Returns whether `member` has responded to [`Self::ping_peers`] since `time`.
+    pub fn has_responded_since(&self, member: MemberId, time: Instant) -> bool {
+        let links = self.lock();
+        let link = links.members.get(&member);
+        link.is_some_and(|it| it.ping.has_response_since(time))
     }
 
     /// Forwards a learner promotion to the leader and returns the updated member list. `token` is

@@ -1,5 +1,9 @@
 //! Tests of `--adaptive-availability`. `quorate-bench availability` measures how fast it reacts.
 
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
 use futures_util::stream;
@@ -8,11 +12,12 @@ use quorate_net::grpc::etcdserverpb::watch_client::WatchClient;
 use quorate_net::grpc::health::{HealthCheckRequest, HealthClient, HealthStatus};
 use quorate_proto::etcdserverpb as pb;
 use quorate_testkit::requests::{self, GO_CLIENT_RETRY, as_go_client, with_metadata};
-use quorate_testkit::{Cluster, Member, assert_contains, http, retry, wait_until};
+use quorate_testkit::{Cluster, Member, assert_contains, free_address, http, retry, wait_until};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Streaming};
 
 use crate::assert_rejected;
+use crate::auth::login;
 use crate::metrics::Metrics;
 use crate::slow_disk::SlowDisk;
 
@@ -45,13 +50,21 @@ async fn go_watch(member: &Member, requires_leader: bool) -> Streaming<pb::Watch
 }
 
 /// Renews lease 1 again and again. The Go client requires a leader for every such stream.
-async fn go_keep_alive(channel: Channel) -> Streaming<pb::LeaseKeepAliveResponse> {
+async fn go_keep_alive(
+    channel: Channel,
+    token: Option<&str>,
+) -> Streaming<pb::LeaseKeepAliveResponse> {
     let ticks = tokio::time::interval(Duration::from_millis(50));
     let renewals = stream::unfold(ticks, async |mut ticks| {
         ticks.tick().await;
         Some((pb::LeaseKeepAliveRequest { id: 1 }, ticks))
     });
-    let request = as_go_client(with_metadata("hasleader", "true", renewals));
+    let mut request = as_go_client(with_metadata("hasleader", "true", renewals));
+    if let Some(token) = token {
+        request
+            .metadata_mut()
+            .insert("token", token.parse().unwrap());
+    }
     LeaseClient::new(channel)
         .lease_keep_alive(request)
         .await
@@ -156,9 +169,69 @@ async fn go_session_moves_only_from_a_leader_that_etcd_would_let_renew() {
         let mut members = Cluster::temporary(2).started();
         let at = members.leader().await ^ usize::from(!is_leader);
         members[at].grant_lease(1).await;
-        let mut renewals = go_keep_alive(members[at].channel()).await;
+        let mut renewals = go_keep_alive(members[at].channel(), None).await;
         let mut result = renewals.message().await;
         members[at ^ 1].pause(true);
+        while result.is_ok() {
+            result = renewals.message().await;
+        }
+        assert_rejected(result, expected);
+    }
+}
+
+/// Serves the peer URL of `member` with a relay. Once `is_stalled` is set, the relay stalls every
+/// connection that carries Raft messages, as a large message does on a link that loses large packets.
+fn behind_relay(member: Member, is_stalled: &Arc<AtomicBool>) -> Member {
+    let listener = TcpListener::bind(member.peer_address()).unwrap();
+    let (inner, is_stalled) = (free_address(), Arc::clone(is_stalled));
+    let member = member.with_flag("--listen-peer-urls", format!("http://{inner}"));
+    std::thread::spawn(move || {
+        for outer in listener.incoming().flatten() {
+            let Ok(inner) = TcpStream::connect(&inner) else {
+                continue;
+            };
+            let is_raft = Arc::new(AtomicBool::new(false));
+            let back = (inner.try_clone().unwrap(), outer.try_clone().unwrap());
+            for (mut from, mut to) in [(outer, inner), back] {
+                let (is_raft, is_stalled) = (Arc::clone(&is_raft), Arc::clone(&is_stalled));
+                std::thread::spawn(move || {
+                    let mut buffer = [0; 4096];
+                    while let Ok(length @ 1..) = from.read(&mut buffer) {
+                        let data = &buffer[..length];
+                        if data.starts_with(b"GET /raft/stream") || data.starts_with(b"POST /raft")
+                        {
+                            is_raft.store(true, SeqCst);
+                        }
+                        if !(is_raft.load(SeqCst) && is_stalled.load(SeqCst)) {
+                            _ = to.write_all(data);
+                        }
+                    }
+                    _ = to.shutdown(Shutdown::Both);
+                });
+            }
+        }
+    });
+    member
+}
+
+#[tokio::test]
+async fn go_session_with_a_login_leaves_a_leader_only_if_no_quorum_responds() {
+    for (is_cut_off, expected) in [(true, DIVERTED), (false, NO_LEADER)] {
+        let is_stalled = Arc::new(AtomicBool::new(false));
+        let mut members = Cluster::temporary(2)
+            .map(|it| behind_relay(it, &is_stalled))
+            .started();
+        members[0].grant_lease(1).await;
+        let at = members.leader().await;
+        requests::enable_auth(members[at].channel()).await;
+        let token = login(&members[at], "root").await;
+        let mut renewals = go_keep_alive(members[at].channel(), Some(&token)).await;
+        renewals.message().await.unwrap();
+        match is_cut_off {
+            true => members[at ^ 1].pause(true),
+            false => is_stalled.store(true, SeqCst),
+        }
+        let mut result = renewals.message().await;
         while result.is_ok() {
             result = renewals.message().await;
         }
@@ -256,7 +329,11 @@ async fn stalled_member_keeps_a_watch_that_requires_a_leader_and_renews_leases()
     let read = as_go_client(with_metadata("hasleader", "true", read));
     member.kv().range(read).await.unwrap();
     retry::wait_for("a renewal succeeds", async || {
-        go_keep_alive(member.channel()).await.message().await.ok()
+        go_keep_alive(member.channel(), None)
+            .await
+            .message()
+            .await
+            .ok()
     })
     .await;
     drop(hung);

@@ -89,7 +89,7 @@ impl lease_server::Lease for Api {
                 tokio::select! {
                     biased;
                     renewed = renew_as(&caller, request.id, header) => renewed.map(Some),
-                    () = divert::renewal_stuck(caller.state(), kind), if can_move => Ok(None),
+                    () = divert::renewal_stuck(&caller, kind), if can_move => Ok(None),
                     () = divert::login_missing(&caller), if can_move => Ok(None),
                 }
             }
