@@ -195,6 +195,7 @@ async fn rejected_http_request_is_read_to_its_end_and_not_reset() {
     let mut client = RawClient::connect(&echo).await;
     // The server releases flow-control capacity only for the data that it reads.
     let window = client.stream_window().await;
+    client.push(SETTINGS, ACK, 0, &[]);
     let pieces = window / 1000;
     let length = (pieces * 1000 + 1).to_string();
     client.push_post(1, "/no/such/page", ("content-length", &length));
