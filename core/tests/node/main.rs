@@ -239,16 +239,19 @@ fn leadership_transfer_skips_an_unreachable_member() {
 }
 
 #[test]
-fn leadership_transfer_finds_a_successor_at_any_time_between_quorum_checks() {
-    // The 10 ms steps cover a whole election timeout.
-    for steps in 0..=100 {
+fn leadership_transfer_finds_the_live_follower_at_any_time_between_quorum_checks() {
+    // The 10 ms steps cover a whole election timeout, after two that reveal the silent follower.
+    for steps in 200..=300 {
         let (mut cluster, leader) = Cluster::with_leader(3);
+        cluster.run_steps(50);
+        let others = cluster.nodes.keys().filter(|id| **id != leader);
+        let silent = *others.max().unwrap();
+        cluster.partitioned.extend([silent]);
         cluster.run_steps(steps);
         let response = cluster.call(leader, Request::TransferLeader(None));
-        let Ok(Response::LeaderTransferred(successor)) = response else {
-            panic!("{response:?} after {steps} steps");
-        };
-        assert_ne!(successor, MemberId(leader), "after {steps} steps");
+        let live = MemberId(6 - leader - silent);
+        let expected = Ok(Response::LeaderTransferred(live));
+        assert_eq!(response, expected, "after {steps} steps");
     }
 }
 

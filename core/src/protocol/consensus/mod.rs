@@ -307,6 +307,7 @@ impl Consensus {
         if self.must_wait_for_disk() || self.is_abstaining() {
             return;
         }
+        self.remember_successor();
         self.raw.tick();
         self.step_down_if_appends_stall();
         // If the tick has aborted a transfer, newer proposals must not overtake the held ones.

@@ -38,26 +38,41 @@ pub(super) struct TransferState {
     /// The term in which this leader last tried to transfer leadership because a proposal would
     /// remove it from the cluster. A leader makes at most one such attempt per term.
     attempted_term: Option<Term>,
+    /// The best successor at the latest tick that had one, and the term at that time.
+    last_successor: Option<(Term, MemberId)>,
 }
 
 impl Consensus {
-    /// Returns the best target for a leadership transfer among the other voters. It prefers one
-    /// that was recently active, then one in the `Replicate` state, and then the longest log.
+    /// Returns the best target for a leadership transfer.
     pub(crate) fn best_successor(&self) -> Option<MemberId> {
+        self.active_successor().or_else(|| {
+            let (term, successor) = self.transfer.last_successor?;
+            (term == self.term() && self.is_voter(successor)).then_some(successor)
+        })
+    }
+
+    /// Call this method before each Raft tick. A tick can run a quorum check, after which no voter
+    /// counts as active for a round trip.
+    pub(super) fn remember_successor(&mut self) {
+        if self.is_leader()
+            && let Some(successor) = self.active_successor()
+        {
+            self.transfer.last_successor = Some((self.term(), successor));
+        }
+    }
+
+    /// Returns the best of the recently active voters other than this member. A voter in the
+    /// `Replicate` state is preferred, and then the voter with the highest match index.
+    fn active_successor(&self) -> Option<MemberId> {
         let prs = self.raw.raft.prs();
         let voters = prs.conf().voters();
-        let others = prs
-            .iter()
-            .filter(|(id, _)| **id != self.member && voters.contains(**id));
-        // Neither sign is enough. Each quorum check clears `recent_active` for a round trip, and a
-        // dead member keeps it until that check, but leaves `Replicate` once it is unreachable.
-        let scores = others.filter_map(|(id, it)| {
-            let is_replicating = it.state == ProgressState::Replicate;
-            // The ID breaks ties, so the result does not depend on map order.
-            let score = (it.recent_active, is_replicating, it.matched, *id);
-            (it.recent_active || is_replicating).then_some(score)
-        });
-        scores.max().map(|(.., id)| MemberId(id))
+        let others = prs.iter().filter(|(id, _)| **id != self.member);
+        let active = others.filter(|(id, it)| voters.contains(**id) && it.recent_active);
+        // Prefer a voter in the `Replicate` state: a dead member stays `recent_active` for an
+        // election timeout, but leaves `Replicate` as soon as it is reported unreachable. The ID
+        // breaks ties, so the result does not depend on map order.
+        let scores = active.map(|(id, it)| (it.state == ProgressState::Replicate, it.matched, *id));
+        scores.max().map(|(_, _, id)| MemberId(id))
     }
 
     pub(crate) fn transfer_leader(&mut self, to: MemberId) {
