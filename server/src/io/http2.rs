@@ -26,7 +26,8 @@ use tonic::body::Body;
 use super::exchange::{self, RequestBody, Unsent};
 use super::stream_limit::StreamLimit;
 use super::streams::Streams;
-use super::{ClientIdentity, Traffic, endpoints, unread_body};
+use super::unread_body::UnreadBody;
+use super::{ClientIdentity, Traffic, endpoints};
 use crate::admission::accounting;
 use crate::event_loop::scheduler::{self, Preemptible};
 use crate::event_loop::{CoalescingStream, LastRead};
@@ -158,8 +159,12 @@ impl Router {
         let services = Arc::clone(&self.services);
         if !is_grpc || !matches!(self.kind, Traffic::GrpcAndHttp | Traffic::Grpc) {
             let (kind, identity) = (self.kind, self.identity.clone());
+            let (request, unread) = UnreadBody::split(*request);
             let handler = move || serve_http(kind, identity, services, request);
-            return self.run(respond, Deadline::default(), handler);
+            return scheduler::preemptible(self.services.event_loop().clone(), async move {
+                exchange::run(respond, Deadline::default(), handler).await;
+                unread.discard().await;
+            });
         }
         let deadline = match Deadline::of_call(request.headers()) {
             Ok(deadline) => deadline,
@@ -208,10 +213,9 @@ async fn serve_http(
     kind: Traffic,
     identity: ClientIdentity,
     services: Arc<Services>,
-    request: Box<Request<RequestBody>>,
+    request: Request<Body>,
 ) -> Reply {
-    let serve = |request| endpoints::serve(kind, &identity, &services, request);
-    let mut response = unread_body::discard_after(*request, serve).await;
+    let mut response = endpoints::serve(kind, &identity, &services, request).await;
     let now = httpdate::fmt_http_date(SystemTime::now());
     let now = now.try_into().expect("a date is ASCII");
     response.headers_mut().insert(DATE, now);

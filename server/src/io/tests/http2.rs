@@ -61,15 +61,15 @@ impl RawClient {
 
     /// Queues the HEADERS frame of a gRPC call.
     fn push_call(&mut self, stream: u32, path: &str) {
-        self.push_post(stream, path, ("content-type", "application/grpc"));
+        self.push_post(stream, path, "application/grpc");
     }
 
-    fn push_post(&mut self, stream: u32, path: &str, header: (&str, &str)) {
+    fn push_post(&mut self, stream: u32, path: &str, content_type: &str) {
         // Build the HPACK header block. The first two bytes are the static table indexes of
         // `:method: POST` and `:scheme: http`. The other headers are encoded as literal names and
         // values.
         let mut block = vec![0x83, 0x86];
-        for (name, value) in [(":path", path), header] {
+        for (name, value) in [(":path", path), ("content-type", content_type)] {
             block.push(0);
             for text in [name, value] {
                 block.push(u8::try_from(text.len()).unwrap());
@@ -190,41 +190,22 @@ async fn request_bodies_after_the_response_are_ignored() {
 }
 
 #[tokio::test]
-async fn rejected_http_request_is_read_to_its_end_and_not_reset() {
+async fn rejected_http_request_is_read_for_a_while_before_its_stream_is_reset() {
     let echo = EchoServer::start(1);
     let mut client = RawClient::connect(&echo).await;
-    // The server releases flow-control capacity only for the data that it reads.
     let window = client.stream_window().await;
     client.push(SETTINGS, ACK, 0, &[]);
-    let pieces = window / 1000;
-    let length = (pieces * 1000 + 1).to_string();
-    client.push_post(1, "/no/such/page", ("content-length", &length));
-    (0..pieces).for_each(|_| client.push(DATA, 0, 1, &[0; 1000]));
+    client.push_post(1, "/no/such/page", "application/json");
+    (0..window / 1000).for_each(|_| client.push(DATA, 0, 1, &[0; 1000]));
     client.send().await;
-    loop {
+    let mut kinds = Vec::new();
+    while kinds.last() != Some(&RST_STREAM) {
         let frame = client.receive().await;
-        if frame.stream == 1 {
-            break assert_eq!(frame.kind, WINDOW_UPDATE);
-        }
+        kinds.extend((frame.stream == 1).then_some(frame.kind));
     }
-    client.push(DATA, END_STREAM, 1, &[0]);
-    client.send().await;
-    assert_eq!(
-        client.receive_next(DATA).await.payload,
-        b"404 page not found\n"
-    );
-}
-
-#[tokio::test]
-async fn rejected_http_request_gets_a_response_although_its_body_never_arrives() {
-    let echo = EchoServer::start(1);
-    let mut client = RawClient::connect(&echo).await;
-    client.push_post(1, "/no/such/page", ("content-length", "1"));
-    client.send().await;
-    assert_eq!(
-        client.receive_next(DATA).await.payload,
-        b"404 page not found\n"
-    );
+    assert!(kinds.contains(&DATA), "{kinds:?}");
+    // The server releases flow-control capacity only for the data that it reads.
+    assert!(kinds.contains(&WINDOW_UPDATE), "{kinds:?}");
 }
 
 #[tokio::test]
