@@ -215,10 +215,10 @@ fn behind_relay(member: Member, is_stalled: &Arc<AtomicBool>) -> Member {
 }
 
 #[tokio::test]
-async fn go_session_with_a_login_leaves_a_leader_only_if_no_quorum_responds() {
-    for (is_cut_off, expected) in [(true, DIVERTED), (false, NO_LEADER)] {
+async fn go_session_with_a_login_leaves_a_leader_only_if_a_voter_does_not_respond() {
+    for (is_voter_down, expected) in [(true, DIVERTED), (false, NO_LEADER)] {
         let is_stalled = Arc::new(AtomicBool::new(false));
-        let mut members = Cluster::temporary(2)
+        let mut members = Cluster::temporary(3)
             .map(|it| behind_relay(it, &is_stalled))
             .started();
         members[0].grant_lease(1).await;
@@ -227,10 +227,10 @@ async fn go_session_with_a_login_leaves_a_leader_only_if_no_quorum_responds() {
         let token = login(&members[at], "root").await;
         let mut renewals = go_keep_alive(members[at].channel(), Some(&token)).await;
         renewals.message().await.unwrap();
-        match is_cut_off {
-            true => members[at ^ 1].pause(true),
-            false => is_stalled.store(true, SeqCst),
+        if is_voter_down {
+            members[(at + 1) % 3].pause(true);
         }
+        is_stalled.store(true, SeqCst);
         let mut result = renewals.message().await;
         while result.is_ok() {
             result = renewals.message().await;

@@ -65,10 +65,6 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
         &["Hub::release_history", "Offloader::replaced_bytes"],
     ),
     (
-        "The server only counts the peers that respond to a ping. The node uses it in every run.",
-        &["member::quorum"],
-    ),
-    (
         "It only decides when a gRPC stream without watches ends.",
         &["Hub::is_exhausted"],
     ),

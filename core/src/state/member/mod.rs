@@ -303,7 +303,7 @@ pub(crate) fn conf_change(id: u64, change: &MembersChange) -> ConfChange {
 }
 
 /// The number of voters that form a majority.
-pub fn quorum(voters: usize) -> usize {
+pub(crate) fn quorum(voters: usize) -> usize {
     voters / 2 + 1
 }
 

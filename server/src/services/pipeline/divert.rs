@@ -20,7 +20,6 @@
 use http::HeaderMap;
 use quorate_core::decisions::clients::{GO_CLIENT_RETRY, KeepAliveStream, Library};
 use quorate_core::primitives::types::MemberId;
-use quorate_core::state::member::quorum;
 use quorate_net::grpc::metadata;
 use quorate_net::peer::Transport;
 use tokio::time::Instant;
@@ -38,7 +37,7 @@ pub(crate) fn reopens_streams(headers: &HeaderMap) -> bool {
 /// Completes once a pending lease renewal on `stream` should move to another member.
 ///
 /// The Go client logs in again for a new stream, which can block on a member that cannot commit.
-/// A session with a token therefore stays while this member can forward to whoever leads next.
+/// A session with a token therefore stays if this member reaches every possible next leader.
 pub(crate) async fn renewal_stuck(caller: &Caller, stream: KeepAliveStream) {
     let state = caller.state();
     let (availability, election) = (state.availability(), state.limits.election_timeout());
@@ -55,19 +54,19 @@ pub(crate) async fn renewal_stuck(caller: &Caller, stream: KeepAliveStream) {
         pinged.inspect(|peers| peers.ping_peers());
         let delay = stream.move_delay(state.leader().is_some(), election);
         let recovered = tokio::time::timeout(delay, availability.wait_for_serving(true));
-        if recovered.await.is_err() && !pinged.is_some_and(|it| reaches_quorum(state, it, since)) {
+        if recovered.await.is_err() && !pinged.is_some_and(|it| reaches_voters(state, it, since)) {
             return;
         }
     }
 }
 
-/// Returns whether this member and the voters that have responded `since` then form a quorum.
-fn reaches_quorum(state: &ServerState, peers: &Transport, since: Instant) -> bool {
+/// Returns whether all other voters have responded to a ping `since` then.
+fn reaches_voters(state: &ServerState, peers: &Transport, since: Instant) -> bool {
     let status = state.status();
     let voters = status.members.iter().filter(|it| !it.is_learner);
-    let voters = voters.map(|it| MemberId(it.id));
-    let is_reached = |it: &MemberId| *it == state.member || peers.has_responded_since(*it, since);
-    voters.clone().filter(is_reached).count() >= quorum(voters.count())
+    voters
+        .map(|it| MemberId(it.id))
+        .all(|it| it == state.member || peers.has_responded_since(it, since))
 }
 
 /// Completes if this member is slow to apply the caller's login. Another member has issued the
