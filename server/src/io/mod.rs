@@ -118,10 +118,15 @@ impl IoThread {
         self.entry.clone()
     }
 
-    /// Closes the thread's connections, and waits for the thread to exit.
-    pub(crate) async fn close(self) {
-        self.closing.send_replace(true);
-        self.thread.join().await;
+    /// Closes the connections of all `threads`, and waits for the threads to exit.
+    pub(crate) async fn close_all(threads: Vec<Self>) {
+        // A thread with an open stream takes the whole drain time, so all must drain at once.
+        for it in &threads {
+            it.closing.send_replace(true);
+        }
+        for it in threads {
+            it.thread.join().await;
+        }
     }
 }
 

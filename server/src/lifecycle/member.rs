@@ -264,9 +264,7 @@ impl Member {
 
     /// Closes the client connections, and stops their threads.
     pub(super) async fn disconnect_clients(&mut self) {
-        for thread in std::mem::take(&mut self.io) {
-            thread.close().await;
-        }
+        IoThread::close_all(std::mem::take(&mut self.io)).await;
     }
 
     /// Stops all threads. On return, every write that the WAL thread accepted is durable.

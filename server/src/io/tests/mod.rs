@@ -23,7 +23,9 @@ use crate::driver::tickets::slot_of;
 use crate::event_loop::LoopParts;
 use crate::event_loop::mailbox::{Mailbox, Reply};
 use crate::event_loop::tests::{MEMBER, state};
+use crate::host::Runtime;
 use crate::host::clock::Clock;
+use crate::host::priority::ThreadPriority;
 use crate::host::queue::Queue;
 use crate::state::{Limits, ServerState};
 
@@ -177,6 +179,24 @@ async fn concurrent_calls_get_their_own_responses() {
             );
         }
     }
+}
+
+#[tokio::test]
+async fn a_draining_thread_does_not_delay_the_closing_of_the_next() {
+    let mut echo = EchoServer::start(2);
+    let mut next = echo.threads[1].closing.subscribe();
+    let (sender, has_closed) = tokio::sync::oneshot::channel();
+    // This stands in for the first thread, and runs until the second one is told to close.
+    let drain = async move || {
+        let closed = timeout(TEST_TIMEOUT, next.wait_for(|it| *it)).await;
+        sender.send(closed.is_ok()).unwrap();
+    };
+    let runtime = Runtime::new().unwrap();
+    let draining = runtime.start("drain", ThreadPriority::Normal, drain);
+    let first = std::mem::replace(&mut echo.threads[0].thread, draining.unwrap());
+    IoThread::close_all(echo.threads).await;
+    first.join().await;
+    assert!(has_closed.await.unwrap());
 }
 
 #[tokio::test]
