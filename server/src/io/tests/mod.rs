@@ -186,7 +186,7 @@ async fn a_draining_thread_does_not_delay_the_closing_of_the_next() {
     let mut echo = EchoServer::start(2);
     let mut next = echo.threads[1].closing.subscribe();
     let (sender, has_closed) = tokio::sync::oneshot::channel();
-    // This stands in for the first thread, and runs until the second one is told to close.
+    // This replaces the first thread, and runs until the second one is told to close.
     let drain = async move || {
         let closed = timeout(TEST_TIMEOUT, next.wait_for(|it| *it)).await;
         sender.send(closed.is_ok()).unwrap();
