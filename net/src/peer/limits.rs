@@ -83,8 +83,3 @@ pub const RENEWALS_MAX: usize = 64;
 /// leader. Each request takes a file descriptor on both members. Without this limit, a single
 /// client connection could cause thousands of such requests.
 pub(crate) const FORWARDED_MAX: usize = 16;
-
-/// The leader's timeout for serving a lease request that a follower has forwarded. The timeout
-/// includes the time that the leader waits for its committed entries to be applied. The value is
-/// the same as in etcd.
-pub(crate) const LEASE_APPLY_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,6 +1,8 @@
 //! A stub `LocalNode` that returns fixed responses.
 
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::Body;
@@ -16,11 +18,24 @@ pub(crate) const REMOVED: MemberId = MemberId(0xdead);
 pub(crate) const LEASE: LeaseId = LeaseId(77);
 /// A lease whose renewal never completes.
 pub(crate) const LEASE_STUCK: LeaseId = LeaseId(78);
+/// A lease whose requests take as long as two quorum rounds over slow links.
+pub(crate) const LEASE_SLOW: LeaseId = LeaseId(79);
+/// A lease whose renewal exceeds the node's request timeout.
+pub(crate) const LEASE_TIMED_OUT: LeaseId = LeaseId(80);
 
 #[derive(Default)]
 pub(crate) struct FixedNode {
     /// The Raft index and contents of each received snapshot.
     pub(crate) snapshots: Mutex<Vec<(u64, Vec<u8>)>>,
+    /// The number of requests for [`LEASE_SLOW`].
+    pub(crate) slow_requests: AtomicUsize,
+}
+
+impl FixedNode {
+    async fn await_slow_quorum(&self) {
+        self.slow_requests.fetch_add(1, Ordering::Relaxed);
+        tokio::time::sleep(Duration::from_millis(1500)).await;
+    }
 }
 
 impl LocalNode for FixedNode {
@@ -76,6 +91,11 @@ impl LocalNode for FixedNode {
         match id {
             LEASE => Ok(60),
             LEASE_STUCK => std::future::pending().await,
+            LEASE_SLOW => {
+                self.await_slow_quorum().await;
+                Ok(60)
+            }
+            LEASE_TIMED_OUT => Err(RequestError::Timeout),
             _ => Err(RequestError::LeaseNotFound),
         }
     }
@@ -85,7 +105,9 @@ impl LocalNode for FixedNode {
         id: LeaseId,
         keys: bool,
     ) -> Result<pb::LeaseTimeToLiveResponse, RequestError> {
-        if id != LEASE {
+        if id == LEASE_SLOW {
+            self.await_slow_quorum().await;
+        } else if id != LEASE {
             return Err(RequestError::LeaseNotFound);
         }
         let keys = if keys { vec!["k".into()] } else { Vec::new() };

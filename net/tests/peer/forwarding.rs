@@ -1,5 +1,7 @@
 //! Tests that forwarded requests do not wait for an unrelated peer, URL or caller.
 
+use std::sync::atomic::Ordering;
+
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use quorate_core::primitives::types::{LeaseId, MemberId};
@@ -10,7 +12,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
-use super::fixed_node::{LEASE, LEASE_STUCK};
+use super::fixed_node::{LEASE, LEASE_SLOW, LEASE_STUCK};
 use super::member::{Member, TEST_TIMEOUT, heartbeat, next_request, pair};
 
 /// Starts more calls to `busy` than there are permits and stops polling them. Then calls `leader`.
@@ -93,6 +95,20 @@ async fn stuck_or_unknown_lease_does_not_affect_the_others_in_its_batch() {
             assert!(matches!(results[..], [Err(CallError::NotFound(_)), Ok(60)]));
         }
     }
+}
+
+#[tokio::test]
+async fn lease_requests_wait_for_a_slow_quorum_without_a_retry() {
+    let (leader, follower) = pair().await;
+    let transport = &follower.transport;
+    let renew = || transport.lease_renew(leader.id, LEASE_SLOW);
+    let query = transport.lease_time_to_live(leader.id, LEASE_SLOW, false);
+    let (alone, queried) = tokio::join!(renew(), query);
+    assert_eq!((alone.unwrap(), queried.unwrap().granted_ttl), (60, 60));
+
+    let batch = join_all([renew(), renew()]).await;
+    assert!(matches!(batch[..], [Ok(60), Ok(60)]));
+    assert_eq!(leader.node.slow_requests.load(Ordering::Relaxed), 4);
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use quorate_net::peer::CallError;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::fixed_node::{LEASE, LEASE_STUCK};
+use super::fixed_node::{LEASE, LEASE_TIMED_OUT};
 use super::member::{CLUSTER, Member, heartbeat, pair, peer_client};
 
 /// Sends `request` and returns everything that the server writes until it closes the connection.
@@ -207,8 +207,8 @@ async fn peer_queries_and_lease_requests_are_served() {
     assert_eq!(two.transport.lease_renew(one.id, LEASE).await.unwrap(), 60);
     let missing = two.transport.lease_renew(one.id, LeaseId(1)).await;
     assert!(matches!(missing, Err(CallError::NotFound(text)) if text == "lease not found"));
-    let stuck = two.transport.lease_renew(one.id, LEASE_STUCK).await;
-    assert!(matches!(stuck, Err(CallError::Timeout(_))));
+    let late = two.transport.lease_renew(one.id, LEASE_TIMED_OUT).await;
+    assert!(matches!(late, Err(CallError::Timeout(_))));
     let unknown = two.transport.lease_renew(MemberId(50), LEASE).await;
     assert!(matches!(unknown, Err(CallError::UnknownMember)));
     let time_to_live = |lease| two.transport.lease_time_to_live(one.id, lease, true);

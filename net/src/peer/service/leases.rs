@@ -1,6 +1,9 @@
 //! Handlers for the lease requests that followers forward to the leader.
+//!
+//! Only the node's request timeout limits them. etcd's limit of one second would also have to cover
+//! up to two quorum rounds here, and a retry would start these again.
 
-use std::future::{Future, ready};
+use std::future::ready;
 
 use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
@@ -12,12 +15,11 @@ use prost::Message as _;
 use quorate_core::primitives::error::RequestError;
 use quorate_core::primitives::types::LeaseId;
 use quorate_proto::{decode, etcdserverpb as pb, leasepb};
-use tokio::time::timeout;
 
 use super::responses::{error_response, full_response};
 use super::{LocalNode, PeerBody, Service};
 use crate::peer::client::{CollectError, PROTOBUF, collect};
-use crate::peer::limits::{LEASE_APPLY_TIMEOUT, LEASE_REQUEST_BYTES_MAX};
+use crate::peer::limits::LEASE_REQUEST_BYTES_MAX;
 use crate::peer::renewals;
 
 impl<N: LocalNode> Service<N> {
@@ -52,7 +54,7 @@ impl<N: LocalNode> Service<N> {
             Err(LeaseError::Malformed) => {
                 error_response(StatusCode::BAD_REQUEST, "error unmarshalling request")
             }
-            Err(LeaseError::Timeout) => {
+            Err(LeaseError::Failed(RequestError::Timeout)) => {
                 let message = "waiting for node to catch up its applied index has timed out";
                 error_response(StatusCode::REQUEST_TIMEOUT, message)
             }
@@ -70,7 +72,8 @@ impl<N: LocalNode> Service<N> {
 
     async fn lease_renew(&self, body: Bytes) -> Result<Vec<u8>, LeaseError> {
         let request: pb::LeaseKeepAliveRequest = decode(body).map_err(|_| LeaseError::Malformed)?;
-        let ttl = within_apply_timeout(self.node.lease_renew(LeaseId(request.id))).await?;
+        let renewal = self.node.lease_renew(LeaseId(request.id));
+        let ttl = renewal.await.map_err(LeaseError::Failed)?;
         Ok(pb::LeaseKeepAliveResponse {
             header: None,
             id: request.id,
@@ -93,8 +96,7 @@ impl<N: LocalNode> Service<N> {
         };
         let pending: FuturesUnordered<_> = leases.into_iter().enumerate().map(renew).collect();
         let mut done = pending.filter_map(ready).ready_chunks(ttls.len().max(1));
-        let done = timeout(LEASE_APPLY_TIMEOUT, done.next()).await;
-        for (position, ttl) in done.ok().flatten().unwrap_or_default() {
+        for (position, ttl) in done.next().await.unwrap_or_default() {
             ttls[position] = ttl;
         }
         let body = renewals::encode(ttls);
@@ -110,7 +112,7 @@ impl<N: LocalNode> Service<N> {
         let future = self
             .node
             .lease_time_to_live(LeaseId(request.id), request.keys);
-        let mut response = within_apply_timeout(future).await?;
+        let mut response = future.await.map_err(LeaseError::Failed)?;
         // Send an empty header, because an etcd follower requires the field to be present. The
         // contents do not matter: the follower that forwarded the request fills in its own header.
         response.header = Some(pb::ResponseHeader::default());
@@ -124,18 +126,5 @@ impl<N: LocalNode> Service<N> {
 /// Error from handling a forwarded lease request.
 enum LeaseError {
     Malformed,
-    Timeout,
     Failed(RequestError),
-}
-
-async fn within_apply_timeout<T>(
-    future: impl Future<Output = Result<T, RequestError>>,
-) -> Result<T, LeaseError> {
-    match timeout(LEASE_APPLY_TIMEOUT, future).await {
-        Ok(Ok(response)) => Ok(response),
-        Err(_) | Ok(Err(RequestError::TimeoutWaitAppliedIndex | RequestError::Timeout)) => {
-            Err(LeaseError::Timeout)
-        }
-        Ok(Err(error)) => Err(LeaseError::Failed(error)),
-    }
 }
