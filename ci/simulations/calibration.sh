@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Compares the simulator's figures with real processes and etcd's Go client, for every fault of the production base.
 # The arguments go to `quorate-sim-real calibrate`. UPDATE_EXPECT=1 writes the table into the manual.
-# JOBS sets the number of parallel real runs. More than one per core can starve the members, and distort the figures.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 source ci/lib/tools.sh
@@ -16,7 +15,7 @@ page=docs/simulation/calibration.md
 
 (cd e2e/bench/go-client && go_compile build -buildvcs=false -o "$target/go-client/3.7" .)
 "$bin/quorate-sim-real" calibrate --binary "$bin/quorate" --go-client "$target/go-client/3.7" \
-    --out "$target/calibration" --jobs "${JOBS:-$(nproc)}" "$@"
+    --out "$target/calibration" "$@"
 if [ -n "${UPDATE_EXPECT:-}" ]; then
     sed --in-place '/^### Outages/,$d' "$page"
     cat "$target/calibration/calibration.md" >>"$page"

@@ -17,6 +17,7 @@ use crate::child::{SingleRun, check_namespaces, run_all};
 
 /// The file in a real run's directory that holds its figures.
 const FIGURES_FILE: &str = "figures.json";
+const JOBS_MAX: u64 = 64;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Calibrate {
@@ -35,9 +36,10 @@ pub(crate) struct Calibrate {
     /// Simulated runs of each case.
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
-    /// Number of parallel real runs. Each takes about a quarter of a core, and overload distorts them.
-    #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=64))]
-    jobs: u64,
+    /// Number of parallel real runs [default: one per CPU]. More can starve the members, which
+    /// distorts the figures.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=JOBS_MAX))]
+    jobs: Option<u64>,
     /// Keep the real runs that the directory already has, for example after a change to the model.
     #[arg(long)]
     resume: bool,
@@ -113,7 +115,9 @@ impl Calibrate {
                 go_client: Some(self.go_client.clone()),
             });
         }
-        let results = run_all(&runs, self.jobs, |index, report| {
+        let cores = std::thread::available_parallelism().map_or(1, |it| it.get() as u64);
+        let jobs = self.jobs.unwrap_or(cores.min(JOBS_MAX));
+        let results = run_all(&runs, jobs, |index, report| {
             let (name, total) = (runs[index].out.display(), runs.len());
             let verdict = report["message"].as_str().unwrap_or("passed");
             eprintln!("{}/{total} {name}: {verdict}", index + 1);
