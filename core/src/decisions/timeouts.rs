@@ -14,6 +14,11 @@ pub const STREAM_HEARTBEAT: Duration = Duration::from_nanos(5_000_000_000 / 3);
 /// unreachable, as in etcd.
 pub const FORWARD_RETRY: Duration = Duration::from_millis(50);
 
+/// How long a forwarded renewal may wait after the quorum's confirmation. It holds one of its
+/// follower's few connections meanwhile. The wait for the quorum does not count, because every
+/// renewal shares it, and a retry would only start it again.
+pub const FORWARDED_RENEWAL: Duration = Duration::from_secs(1);
+
 /// How long a stopping leader tries to transfer leadership. If that fails, the other members hold
 /// an election.
 pub const TRANSFER_AT_STOP: Duration = Duration::from_millis(1500);

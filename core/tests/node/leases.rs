@@ -8,6 +8,7 @@ use quorate_core::primitives::error::RequestError;
 use quorate_core::primitives::types::{LeaseId, MemberId, Time};
 use quorate_core::protocol::interface::{Input, Request, Response};
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::raftpb::Message;
 
 use super::client::put_request;
@@ -224,13 +225,48 @@ fn stale_leader_does_not_renew_leases() {
 }
 
 #[test]
-fn lease_that_expires_during_a_corrupt_alarm_is_revoked_when_the_alarm_ends() {
-    use pb::alarm_request::AlarmAction;
-    let alarm = |action: AlarmAction| pb::AlarmRequest {
+fn forwarded_renewal_outwaits_a_slow_quorum() {
+    let mut cluster = Cluster::with_config(3, |config| config.election_ticks = 50);
+    let leader = cluster.leader();
+    cluster.grant(leader, 7, 60);
+    cluster.partitioned.push(leader);
+    let renewal = cluster.request(leader, Request::LeaseRenewForwarded(LeaseId(7)));
+    cluster.run_for(Duration::from_secs(2));
+    assert!(!cluster.responses.contains_key(&renewal));
+    cluster.partitioned.clear();
+    let renewed = Response::LeaseRenewed { ttl: 60 };
+    assert_eq!(cluster.response(renewal), Ok(renewed));
+}
+
+#[test]
+fn only_a_forwarded_renewal_stops_waiting_for_a_revocation_after_a_second() {
+    // The limit also holds while the clock has not reached the request timeout.
+    let mut cluster = Cluster::with_config(1, |it| it.request_timeout = Duration::from_secs(60));
+    cluster.grant(1, 7, 3);
+    cluster.apply(1, |it| it.alarm = Some(alarm(AlarmAction::Activate)));
+    cluster.run_for(Duration::from_secs(4));
+    let local = cluster.request(1, Request::LeaseRenew(LeaseId(7)));
+    let forwarded = cluster.request(1, Request::LeaseRenewForwarded(LeaseId(7)));
+    cluster.run_for(Duration::from_millis(900));
+    assert!(!cluster.responses.contains_key(&forwarded));
+    cluster.run_for(Duration::from_millis(300));
+    let response = cluster.responses.remove(&forwarded);
+    assert_eq!(response, Some(Err(RequestError::Timeout)));
+    cluster.apply(1, |it| it.alarm = Some(alarm(AlarmAction::Deactivate)));
+    let ended = Response::LeaseRenewed { ttl: 0 };
+    assert_eq!(cluster.response(local), Ok(ended));
+}
+
+fn alarm(action: AlarmAction) -> pb::AlarmRequest {
+    pb::AlarmRequest {
         action: action.into(),
         member_id: 1,
         alarm: pb::AlarmType::Corrupt.into(),
-    };
+    }
+}
+
+#[test]
+fn lease_that_expires_during_a_corrupt_alarm_is_revoked_when_the_alarm_ends() {
     let mut cluster = Cluster::new(1);
     cluster.grant(1, 7, 3);
     cluster.apply(1, |it| it.alarm = Some(alarm(AlarmAction::Activate)));

@@ -28,7 +28,8 @@ use tokio::time::{Sleep, sleep, timeout};
 
 use super::config::TransportConfig;
 use super::limits::{
-    HANDSHAKE_TIMEOUT, IO_TIMEOUT, PIPELINE_WORKERS, PROBE_INTERVAL, RENEWALS_MAX,
+    HANDSHAKE_TIMEOUT, IO_TIMEOUT, PIPELINE_WORKERS, PROBE_INTERVAL, RENEWAL_BATCHES_MAX,
+    RENEWALS_MAX,
 };
 use super::runtimes::run_on;
 use crate::rt::{BoxedStream, Executor, MovableStream, Stream, Timer, dial_from, dial_unix};
@@ -175,7 +176,7 @@ impl Connector {
         Client::builder(Executor::new())
             .pool_timer(Timer::new())
             .pool_idle_timeout((PROBE_INTERVAL + IO_TIMEOUT) / 2)
-            .pool_max_idle_per_host(PIPELINE_WORKERS + 2 + RENEWALS_MAX)
+            .pool_max_idle_per_host(PIPELINE_WORKERS + 2 + RENEWALS_MAX + RENEWAL_BATCHES_MAX)
             .build(self.clone())
     }
 }

@@ -75,9 +75,13 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of concurrent connections to the peer port. A cluster needs about ten per member.
 pub const CONNECTIONS_MAX: usize = 1024;
 
-/// Maximum number of lease renewals that a follower has in flight to the leader. Each needs its own
-/// HTTP/1.1 connection, so renewal throughput is at most this number per round trip.
+/// Maximum number of single lease renewals that a follower has in flight to the leader. Each needs
+/// its own HTTP/1.1 connection, so at most this number completes per round trip.
 pub const RENEWALS_MAX: usize = 64;
+
+/// Maximum number of batches of lease renewals that a follower has in flight to the leader. All
+/// renewals that wait join one batch, so expired leases delay it by about a second at most.
+pub(crate) const RENEWAL_BATCHES_MAX: usize = 16;
 
 /// Maximum number of lease TTL queries and learner promotions that a follower has in flight to the
 /// leader. Each request takes a file descriptor on both members. Without this limit, a single

@@ -38,7 +38,7 @@ pub(super) struct Link {
     msgapp: Arc<SendQueue>,
     message: Arc<SendQueue>,
     pub(super) pipeline: Arc<Pipeline>,
-    /// Limits the concurrent lease renewals that are forwarded to this peer. Each peer has its own
+    /// Limits the single lease renewals that are forwarded to this peer. Each peer has its own
     /// permits, so that an unresponsive former leader cannot delay calls to its successor.
     pub(super) renewal_permits: Arc<Semaphore>,
     pub(super) renewal_batches: Arc<RenewalBatches>,

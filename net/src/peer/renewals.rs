@@ -3,6 +3,7 @@
 //! No renewal waits for others to arrive. A batch carries those that are ready when its task runs.
 //! The leader reports only the leases that it has renewed, and the follower forwards each of the
 //! others on its own, as etcd does. That also handles every error, and a leader that runs etcd.
+//! A lone renewal skips the batch, unless it would have to queue behind those others.
 //!
 //! The request is a list of lease IDs. The response lists their TTLs, with 0 for "not renewed".
 //! Both are sequences of big-endian 64-bit integers.
@@ -15,8 +16,9 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 
 use super::client::{CallError, PeerClient};
-use super::limits::LEASE_REQUEST_BYTES_MAX;
+use super::limits::{LEASE_REQUEST_BYTES_MAX, RENEWAL_BATCHES_MAX};
 use super::picker::EndpointPicker;
+use crate::rt::tunable;
 
 /// The path of a batch, which etcd lacks.
 pub(super) const BATCH_PATH: &str = "/leases/batch";
@@ -31,7 +33,9 @@ const REFUSAL_PAUSE: Duration = Duration::from_secs(60);
 pub(super) struct RenewalBatches {
     client: PeerClient,
     picker: Arc<EndpointPicker>,
-    permits: Arc<Semaphore>,
+    /// Each batch in flight takes one of these.
+    permits: Semaphore,
+    single_permits: Arc<Semaphore>,
     state: Mutex<State>,
 }
 
@@ -52,16 +56,17 @@ struct Renewal {
 }
 
 impl RenewalBatches {
-    /// Each batch in flight takes one of `permits`.
+    /// `single_permits` limits the renewals that are forwarded on their own.
     pub(super) fn new(
         client: PeerClient,
         picker: Arc<EndpointPicker>,
-        permits: Arc<Semaphore>,
+        single_permits: Arc<Semaphore>,
     ) -> Self {
         Self {
             client,
             picker,
-            permits,
+            permits: Semaphore::new(tunable("renewals", RENEWAL_BATCHES_MAX, 1)),
+            single_permits,
             state: Mutex::default(),
         }
     }
@@ -98,7 +103,12 @@ impl RenewalBatches {
         let _permit = self.permits.acquire().await;
         let mut renewals = self.close(&batch);
         renewals.retain(|it| !it.ttl.is_closed());
-        let Some(endpoint) = self.picker.pick().filter(|_| renewals.len() > 1) else {
+        let is_needed = match renewals.len() {
+            0 => false,
+            1 => self.single_permits.available_permits() == 0,
+            _ => true,
+        };
+        let Some(endpoint) = self.picker.pick().filter(|_| is_needed) else {
             return;
         };
         let leases: Vec<_> = renewals.iter().map(|it| it.lease).collect();

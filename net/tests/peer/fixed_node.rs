@@ -1,7 +1,6 @@
 //! A stub `LocalNode` that returns fixed responses.
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +10,7 @@ use quorate_core::primitives::types::{LeaseId, MemberId, Revision};
 use quorate_net::peer::{IncomingSnapshot, LocalNode, Versions};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;
+use tokio::sync::watch;
 
 /// The member ID that the stub reports as removed.
 pub(crate) const REMOVED: MemberId = MemberId(0xdead);
@@ -27,13 +27,13 @@ pub(crate) const LEASE_TIMED_OUT: LeaseId = LeaseId(80);
 pub(crate) struct FixedNode {
     /// The Raft index and contents of each received snapshot.
     pub(crate) snapshots: Mutex<Vec<(u64, Vec<u8>)>>,
-    /// The number of requests for [`LEASE_SLOW`].
-    pub(crate) slow_requests: AtomicUsize,
+    /// The number of requests for [`LEASE_SLOW`] and [`LEASE_STUCK`].
+    pub(crate) slow_requests: watch::Sender<usize>,
 }
 
 impl FixedNode {
     async fn await_slow_quorum(&self) {
-        self.slow_requests.fetch_add(1, Ordering::Relaxed);
+        self.slow_requests.send_modify(|count| *count += 1);
         tokio::time::sleep(Duration::from_millis(1500)).await;
     }
 }
@@ -90,7 +90,10 @@ impl LocalNode for FixedNode {
     async fn lease_renew(&self, id: LeaseId) -> Result<i64, RequestError> {
         match id {
             LEASE => Ok(60),
-            LEASE_STUCK => std::future::pending().await,
+            LEASE_STUCK => {
+                self.slow_requests.send_modify(|count| *count += 1);
+                std::future::pending().await
+            }
             LEASE_SLOW => {
                 self.await_slow_quorum().await;
                 Ok(60)

@@ -1,9 +1,7 @@
 //! Tests that forwarded requests do not wait for an unrelated peer, URL or caller.
 
-use std::sync::atomic::Ordering;
-
 use futures_util::FutureExt as _;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, select_all};
 use quorate_core::primitives::types::{LeaseId, MemberId};
 use quorate_core::protocol::interface::Peer;
 use quorate_net::peer::CallError;
@@ -98,6 +96,26 @@ async fn stuck_or_unknown_lease_does_not_affect_the_others_in_its_batch() {
 }
 
 #[tokio::test]
+async fn lone_renewal_does_not_queue_behind_stuck_ones() {
+    let (leader, follower) = pair().await;
+    let renew = |id| follower.transport.lease_renew(leader.id, id).boxed();
+    let stuck = select_all((0..RENEWALS_MAX).map(|_| renew(LEASE_STUCK)));
+    let healthy = async {
+        // This ends the batch, so each stuck renewal arrives again on its own.
+        renew(LEASE).await.unwrap();
+        let mut requests = leader.node.slow_requests.subscribe();
+        let all_sent = requests.wait_for(|count| *count == 2 * RENEWALS_MAX);
+        all_sent.await.unwrap();
+        renew(LEASE).await
+    };
+    tokio::select! {
+        biased;
+        _ = stuck => panic!("the renewal waited for a stuck one"),
+        ttl = healthy => assert_eq!(ttl.unwrap(), 60),
+    }
+}
+
+#[tokio::test]
 async fn lease_requests_wait_for_a_slow_quorum_without_a_retry() {
     let (leader, follower) = pair().await;
     let transport = &follower.transport;
@@ -108,7 +126,7 @@ async fn lease_requests_wait_for_a_slow_quorum_without_a_retry() {
 
     let batch = join_all([renew(), renew()]).await;
     assert!(matches!(batch[..], [Ok(60), Ok(60)]));
-    assert_eq!(leader.node.slow_requests.load(Ordering::Relaxed), 4);
+    assert_eq!(*leader.node.slow_requests.borrow(), 4);
 }
 
 #[tokio::test]

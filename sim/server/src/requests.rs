@@ -42,7 +42,9 @@ impl RequestTracker {
     ) {
         match request {
             interface::Request::Propose(data) => _ = self.origins.insert(data.clone(), machine),
-            interface::Request::LeaseRenew(id) => self.renewals.entry(id.0).or_default().push(now),
+            interface::Request::LeaseRenew(id) | interface::Request::LeaseRenewForwarded(id) => {
+                self.renewals.entry(id.0).or_default().push(now);
+            }
             _ => {}
         }
     }

@@ -79,11 +79,11 @@ impl ProposalBatcher {
 
     /// Returns whether `input` is a request that can be held.
     pub fn may_hold(input: &Input) -> bool {
-        use Request::{LeaseRenew, Propose, ReadIndex};
+        use Request::{LeaseRenew, LeaseRenewForwarded, Propose, ReadIndex};
         matches!(
             input,
             Input::Request {
-                request: Propose(_) | ReadIndex | LeaseRenew(_),
+                request: Propose(_) | ReadIndex | LeaseRenew(_) | LeaseRenewForwarded(_),
                 ..
             }
         )

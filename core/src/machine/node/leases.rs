@@ -13,6 +13,7 @@
 //! module.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use quorate_proto::etcdserverpb as pb;
 
@@ -47,6 +48,10 @@ struct PendingRenewal {
     /// The leader's term when the renewal arrived. The renewal can succeed only in that term.
     term: Term,
     stage: Stage,
+    /// Limits the wait that follows the quorum's confirmation.
+    wait_max: Option<Duration>,
+    /// When that limit is reached.
+    gives_up_at: Time,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,7 +135,13 @@ impl Leases {
         }
     }
 
-    pub(super) fn on_renew(&mut self, cx: &mut Context, ticket: Ticket, lease: LeaseId) {
+    pub(super) fn on_renew(
+        &mut self,
+        cx: &mut Context,
+        ticket: Ticket,
+        lease: LeaseId,
+        wait_max: Option<Duration>,
+    ) {
         if !cx.state.lessor.is_leader() {
             return cx.reply(ticket, Err(RequestError::NotLeader));
         }
@@ -139,18 +150,22 @@ impl Leases {
             arrived_at: cx.now,
             term: cx.consensus.term(),
             stage: Stage::Unconfirmed,
+            wait_max,
+            gives_up_at: Time::NEVER,
         };
         let previous = self.renewals.insert(ticket, renewal);
         assert!(previous.is_none(), "ticket {} is used twice", ticket.0);
         // Recent contact with a quorum is no proof: the clock stops while a machine is suspended.
-        failpoint!(RenewalUnconfirmed => return self.on_read_confirmed(ticket, cx.consensus.committed()));
+        failpoint!(RenewalUnconfirmed => return self.on_read_confirmed(cx.now, ticket, cx.consensus.committed()));
         cx.reads.enqueue(cx.now, ticket, ReadPurpose::Renewal);
     }
 
     /// Records that a quorum confirmed leadership after the renewal for `ticket` arrived.
-    pub(super) fn on_read_confirmed(&mut self, ticket: Ticket, index: Index) {
+    pub(super) fn on_read_confirmed(&mut self, now: Time, ticket: Ticket, index: Index) {
         let renewal = self.renewals.get_mut(&ticket);
-        renewal.expect("a confirmed renewal is pending").stage = Stage::Confirmed(index);
+        let renewal = renewal.expect("a confirmed renewal is pending");
+        renewal.stage = Stage::Confirmed(index);
+        renewal.gives_up_at = renewal.wait_max.map_or(Time::NEVER, |it| now.after(it));
     }
 
     /// Tries to complete the pending lease renewals. A renewal is tried only after a quorum has
@@ -220,12 +235,14 @@ impl Leases {
         cx.reply(ticket, Err(RequestError::Timeout));
     }
 
-    /// Times out the lease renewals that arrived at or before `cutoff`. Skips renewals that still
-    /// wait for a quorum to confirm leadership. Those are also queued as linearizable reads, and
-    /// time out through that queue.
-    pub(super) fn expire_renewals(&mut self, cx: &mut Context, cutoff: Time) {
+    /// Times out the lease renewals that arrived at or before `cutoff`, or have reached their own
+    /// limit. Skips renewals that still wait for a quorum to confirm leadership. Those are also
+    /// queued as linearizable reads, and time out through that queue.
+    pub(super) fn expire_renewals(&mut self, cx: &mut Context, cutoff: Option<Time>) {
+        let now = cx.now;
         let expired = self.renewals.extract_if(.., |_, renewal| {
-            renewal.stage != Stage::Unconfirmed && renewal.arrived_at <= cutoff
+            let is_overdue = Some(renewal.arrived_at) <= cutoff || renewal.gives_up_at <= now;
+            renewal.stage != Stage::Unconfirmed && is_overdue
         });
         for (ticket, _) in expired {
             cx.reply(ticket, Err(RequestError::Timeout));

@@ -69,6 +69,7 @@ pub use status::Status;
 
 use crate::bugs::failpoint;
 use crate::decisions::availability::Extension;
+use crate::decisions::timeouts::FORWARDED_RENEWAL;
 use crate::primitives::error::RequestError;
 use crate::primitives::types::{MemberId, Ticket, Time};
 pub use crate::protocol::consensus::LogContents;
@@ -300,7 +301,7 @@ impl Node {
             }
             for (context, index) in outcome.reads {
                 for ticket in self.cx.reads.confirm(&context, index) {
-                    self.leases.on_read_confirmed(ticket, index);
+                    self.leases.on_read_confirmed(self.cx.now, ticket, index);
                 }
             }
             self.apply_committed(outcome.committed);
@@ -386,7 +387,11 @@ impl Node {
             Request::ChangeMembers(MembersChange::Promote(id)) => query(Query::Promotion(id)),
             Request::ChangeMembers(change) => self.reconfiguration.on_request(cx, ticket, &change),
             Request::PromoteCaughtUp(id) => self.reconfiguration.promote_caught_up(cx, ticket, id),
-            Request::LeaseRenew(id) => self.leases.on_renew(cx, ticket, id),
+            Request::LeaseRenew(id) => self.leases.on_renew(cx, ticket, id, None),
+            Request::LeaseRenewForwarded(id) => {
+                self.leases
+                    .on_renew(cx, ticket, id, Some(FORWARDED_RENEWAL));
+            }
             Request::LeaseTimeToLive { id, keys } => query(Query::TimeToLive { id, keys }),
             Request::LeaseLeases => query(Query::Leases),
             Request::PermitLease { who, id, writes } => {
@@ -543,7 +548,7 @@ impl Node {
         let cx = &mut self.cx;
         let timeout = nanos(cx.config.request_timeout);
         let Some(cutoff) = cx.now.0.checked_sub(timeout).map(Time) else {
-            return;
+            return self.leases.expire_renewals(cx, None);
         };
         for (ticket, started, was_queued) in cx.proposals.expire(cutoff) {
             let error = match was_queued && cx.consensus.leader().is_none() {
@@ -561,7 +566,7 @@ impl Node {
                 ReadPurpose::Query => self.queries.on_read_timeout(cx, read.ticket),
             }
         }
-        self.leases.expire_renewals(cx, cutoff);
+        self.leases.expire_renewals(cx, Some(cutoff));
     }
 
     /// Resumes the reads whose read index has been applied.

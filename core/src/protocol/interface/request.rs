@@ -20,6 +20,9 @@ pub enum Request {
     /// Renews a lease. Only the leader serves renewals. A renewal writes no Raft entry, but it
     /// waits until a quorum has confirmed that this member is still the leader.
     LeaseRenew(LeaseId),
+    /// Renews a lease for a follower. Unlike `LeaseRenew`, this times out one second after the
+    /// quorum's confirmation, and the follower then tries again.
+    LeaseRenewForwarded(LeaseId),
     /// Returns a lease's remaining TTL and optionally its keys. Only the leader serves this.
     LeaseTimeToLive {
         /// The lease.

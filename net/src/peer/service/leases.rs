@@ -1,7 +1,6 @@
 //! Handlers for the lease requests that followers forward to the leader.
 //!
-//! Only the node's request timeout limits them. etcd's limit of one second would also have to cover
-//! up to two quorum rounds here, and a retry would start these again.
+//! The node times them out, because only it can tell a slow quorum from a lease that is stuck.
 
 use std::future::ready;
 

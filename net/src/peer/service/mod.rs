@@ -70,6 +70,7 @@ pub trait LocalNode: Send + Sync + 'static {
 
     /// Renews a lease, and returns its TTL in seconds. This member must be the leader. Before
     /// renewing, it waits until it has applied all entries that were committed before the call.
+    /// This and [`Self::lease_time_to_live`] must time out on their own.
     fn lease_renew(&self, id: LeaseId) -> impl Future<Output = Result<i64, RequestError>> + Send;
 
     /// Returns the remaining TTL of a lease, and its attached keys if `keys` is set. First waits

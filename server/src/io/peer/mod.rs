@@ -426,7 +426,8 @@ impl LocalNode for LocalPeerNode {
     }
 
     async fn lease_renew(&self, id: LeaseId) -> Result<i64, RequestError> {
-        match self.event_loop.request(Request::LeaseRenew(id)).await? {
+        let request = Request::LeaseRenewForwarded(id);
+        match self.event_loop.request(request).await? {
             Response::LeaseRenewed { ttl: 0 } => Err(RequestError::LeaseNotFound),
             Response::LeaseRenewed { ttl } => Ok(ttl),
             _ => Err(RequestError::Other(

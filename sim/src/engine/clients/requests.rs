@@ -194,6 +194,9 @@ impl World {
                 Request::Propose(Bytes::from(encoded))
             }
             Call::Read(_) | Call::SerializableRead(_) | Call::ReadTxn(_) => Request::ReadIndex,
+            Call::Renew(lease) if self.traffic.is_forwarded(id, member) => {
+                Request::LeaseRenewForwarded(LeaseId(*lease))
+            }
             Call::Renew(id) => Request::LeaseRenew(LeaseId(*id)),
             Call::TimeToLive(id) => Request::LeaseTimeToLive {
                 id: LeaseId(*id),
@@ -239,6 +242,7 @@ impl World {
             expected_rejection: None,
             canceled_in_term: None,
             is_unfenced: false,
+            is_forwarded: matches!(request, Request::LeaseRenewForwarded(_)),
         };
         let process = self.cx.machines.process_mut(member);
         if pending.may_be_held() {

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use quorate_core::decisions::timeouts::FORWARDED_RENEWAL;
 use quorate_core::primitives::error::RequestError;
 use quorate_core::primitives::types::{MemberId, Ticket, Time};
 use quorate_core::protocol::interface::{MembersChange, Response};
@@ -143,10 +144,13 @@ impl Checkers {
             _ => RequestCategory::Other,
         };
         let waited = Duration::from_nanos(now_ns - pending.arrived_ns);
+        let timeout = self.setup.options.request_timeout;
+        // No client sees such an error, because the follower tries again.
+        let is_retried = pending.is_forwarded && waited < timeout;
         // A leader that has applied its own removal no longer tracks the other members.
         let is_wrong = !self.is_removed(member)
             && self.is_false_not_leader(process, pending, error)
-            || is_fault_free && self.needs_fault(pending, error);
+            || is_fault_free && !is_retried && self.needs_fault(pending, error);
         let symptom = match pending.call {
             Call::Renew(_) => Symptom::NeedlessRenewalError,
             _ => Symptom::NeedlessError,
@@ -156,7 +160,10 @@ impl Checkers {
             let failure = format!("{error} after {waited:?}");
             format!("{member} failed a request ({call}) that no fault prevented: {failure}")
         })?;
-        let timeout = self.setup.options.request_timeout;
+        let timeout = match pending.is_forwarded {
+            true => timeout.min(FORWARDED_RENEWAL),
+            false => timeout,
+        };
         contract::check_error(&mut self.facts, kind, error, waited, timeout)
     }
 

@@ -13,6 +13,7 @@ use super::events::{ServerEvent, ToClient};
 use super::serving::Submission;
 use super::{Context, OpenLoop, Server, nanos};
 use crate::engine::clients::workload::call::Reply;
+use crate::engine::clients::workload::client::OperationId;
 use crate::runtime::network::Host;
 use crate::runtime::random::Stream;
 
@@ -121,6 +122,12 @@ impl OpenLoop {
     pub(super) fn renew_at_leader(&self, renewal: u64) -> Option<Submission> {
         let client = self.streams[self.renewals.get(&renewal)?].client;
         Some((self.operation_id(client, renewal), Self::renewal(client)))
+    }
+
+    /// Returns whether `id` is a renewal that another member has forwarded to `leader`.
+    pub(crate) fn is_forwarded(&self, id: OperationId, leader: MemberId) -> bool {
+        let stream = self.renewals.get(&id.number).map(|it| &self.streams[it]);
+        stream.is_some_and(|it| it.member != leader && self.first_number + it.client == id.client)
     }
 
     /// Sends the reply of `leader` to the member that has forwarded the renewal.
