@@ -1,5 +1,5 @@
-//! The timeouts that the server applies outside the node, and that decide what clients see during a
-//! fault. The simulator applies the same ones to a deployment scenario.
+//! The timeouts that decide what clients see during a fault. The server applies most of them
+//! outside the node, and the simulator applies the same ones to a deployment scenario.
 
 use std::time::Duration;
 

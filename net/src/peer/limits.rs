@@ -79,8 +79,9 @@ pub const CONNECTIONS_MAX: usize = 1024;
 /// its own HTTP/1.1 connection, so at most this number completes per round trip.
 pub const RENEWALS_MAX: usize = 64;
 
-/// Maximum number of batches of lease renewals that a follower has in flight to the leader. All
-/// renewals that wait join one batch, so expired leases delay it by about a second at most.
+/// Maximum number of batches of lease renewals that a follower has in flight to the leader. A batch
+/// of expired leases holds its place for one second after the quorum's confirmation. All renewals
+/// that arrive meanwhile join the next batch.
 pub(crate) const RENEWAL_BATCHES_MAX: usize = 16;
 
 /// Maximum number of lease TTL queries and learner promotions that a follower has in flight to the

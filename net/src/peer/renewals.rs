@@ -3,7 +3,7 @@
 //! No renewal waits for others to arrive. A batch carries those that are ready when its task runs.
 //! The leader reports only the leases that it has renewed, and the follower forwards each of the
 //! others on its own, as etcd does. That also handles every error, and a leader that runs etcd.
-//! A lone renewal skips the batch, unless it would have to queue behind those others.
+//! A lone renewal skips the batch, unless the limit on single renewals has been reached.
 //!
 //! The request is a list of lease IDs. The response lists their TTLs, with 0 for "not renewed".
 //! Both are sequences of big-endian 64-bit integers.

@@ -238,6 +238,8 @@ impl Leases {
     /// Times out the lease renewals that arrived at or before `cutoff`, or have reached their own
     /// limit. Skips renewals that still wait for a quorum to confirm leadership. Those are also
     /// queued as linearizable reads, and time out through that queue.
+    ///
+    /// `cutoff` is `None` while less than one request timeout has passed on the clock.
     pub(super) fn expire_renewals(&mut self, cx: &mut Context, cutoff: Option<Time>) {
         let now = cx.now;
         let expired = self.renewals.extract_if(.., |_, renewal| {

@@ -129,7 +129,7 @@ pub(crate) struct PendingRequest {
     /// Whether the member may have forwarded this write without a term, so that any later leader
     /// may append it.
     pub(crate) is_unfenced: bool,
-    /// Whether this is a renewal that a follower has forwarded, and repeats after a timeout.
+    /// Whether this is a renewal that a follower has forwarded. The follower retries a timeout.
     pub(crate) is_forwarded: bool,
 }
 
