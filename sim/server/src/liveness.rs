@@ -21,20 +21,23 @@ pub(crate) const PROPERTY: &str = "wait.ends";
 const OVERTIME_MAX: Duration = Duration::from_secs(25);
 /// The time in which a checkpoint is written, after one that is already in progress.
 const CHECKPOINT_TIME: Duration = Duration::from_secs(4);
+const EARLIER_LOSS: &str = "exempt: wait, until a write that was lost before it has timed out";
+
+/// Returns the end of the latest fault that can have lost a write of `caller` for good.
+fn last_loss(caller: Caller, world: &World) -> Option<Duration> {
+    let usable = match caller.route {
+        Route::Member(machine) => &world.members[machine..=machine],
+        Route::All | Route::Proxy => &world.members[..],
+    };
+    let without_retries = usable.iter().map(|it| it.forgoes_retries_until);
+    without_retries.fold(world.lossy_until, Ord::max)
+}
 
 /// Returns how much longer than an ordinary request a `wait` from `since` may take.
 fn allowance(caller: Caller, wait: Wait, world: &World, since: Duration) -> Duration {
     // As in etcd, a lost write waits for its timeout. Only a leader change among current
     // members makes them propose it again.
-    let usable = match caller.route {
-        Route::Member(machine) => &world.members[machine..=machine],
-        Route::All | Route::Proxy => &world.members[..],
-    };
-    let may_be_lost = world.features.legacy_ppm > 0
-        || world.lossy_until >= Some(since)
-        || usable
-            .iter()
-            .any(|it| it.forgoes_retries_until >= Some(since));
+    let may_be_lost = world.features.legacy_ppm > 0 || last_loss(caller, world) >= Some(since);
     let lost_write = request_timeout(world) * u32::from(may_be_lost);
     match wait {
         Wait::Write | Wait::Lock => lost_write,
@@ -60,7 +63,22 @@ pub(crate) async fn until_end<T>(
     wait: Wait,
     future: impl Future<Output = T>,
 ) -> Option<T> {
+    until_end_of_request(caller, wait, world::with(|it| it.now()), future).await
+}
+
+/// Like [`until_end`], for a request that has been open since `sent_at` and only now has to end.
+/// A fault in between can have lost its write, which then waits for the request timeout.
+pub(crate) async fn until_end_of_request<T>(
+    caller: Caller,
+    wait: Wait,
+    sent_at: Duration,
+    future: impl Future<Output = T>,
+) -> Option<T> {
     let (mut future, since) = (pin!(future), world::with(|it| it.now()));
+    let mut earlier_loss = world::with(|world| {
+        last_loss(caller, world).filter(|lost_at| (sent_at..since).contains(lost_at))
+    });
+    let mut exempt_until = Duration::ZERO;
     let mut last_cause: Option<(Condition, Duration)> = None;
     loop {
         let polled = world::with(|it| it.now());
@@ -76,7 +94,15 @@ pub(crate) async fn until_end<T>(
             return None;
         }
         let limit = contract::latency_max() + world::with(|it| allowance(caller, wait, it, since));
-        if now >= contract::due_at(last_cause.map_or(since, |it| it.1), limit) {
+        if now < contract::due_at(last_cause.map_or(since, |it| it.1), limit) {
+            continue;
+        }
+        if let Some(lost_at) = earlier_loss.take() {
+            exempt_until =
+                lost_at + world::with(|it| request_timeout(it)) + contract::latency_max();
+            world::with(|it| it.count(EARLIER_LOSS));
+        }
+        if now >= exempt_until {
             let excuse = match last_cause {
                 Some((it, end)) => format!("its last cause ({}) ended at {end:.2?}", it.name()),
                 None => "no fault explains a delay".to_owned(),
@@ -155,5 +181,29 @@ mod tests {
         assert!(is_extended(Condition::MessageLoss, Wait::Write));
         assert!(!is_extended(Condition::MessageLoss, Wait::Read));
         assert!(!is_extended(Condition::Paused, Wait::Write));
+    }
+
+    #[test]
+    fn an_earlier_loss_delays_only_a_request_that_was_open_and_only_until_its_timeout() {
+        let (lost_at, since) = (Duration::from_secs(1), Duration::from_secs(3));
+        let overdue_at = |sent_at| {
+            madsim::runtime::Runtime::new().block_on(async move {
+                let options = Options::sample_with_plan(1).0;
+                World::begin(1, options, Features::default(), false);
+                world::with(|it| it.hold(Condition::MessageLoss, Scope::Member(0), lost_at));
+                tokio::time::sleep(since).await;
+                let caller = Caller::new(1, Route::Member(0));
+                until_end_of_request(caller, Wait::Lock, sent_at, pending::<()>()).await;
+                let end = world::with(|it| it.now()) - contract::latency_max();
+                world::with(|world| {
+                    assert_eq!(world.violation().unwrap().property(), PROPERTY);
+                    (end, request_timeout(world))
+                })
+            })
+        };
+        let (end, timeout) = overdue_at(lost_at / 2);
+        assert!(end.abs_diff(lost_at + timeout) <= 2 * MONITOR_DELAY);
+        let (end, _) = overdue_at(lost_at * 2);
+        assert!(end.abs_diff(since) <= 2 * MONITOR_DELAY);
     }
 }

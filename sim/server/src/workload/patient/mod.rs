@@ -153,8 +153,18 @@ impl Patient<'_> {
     }
 
     async fn wait<T>(&self, wait: Wait, future: impl Future<Output = T>) -> Option<T> {
+        self.wait_for_request(wait, world::with(|it| it.now()), Box::pin(future))
+            .await
+    }
+
+    async fn wait_for_request<T>(
+        &self,
+        wait: Wait,
+        sent_at: Duration,
+        future: impl Future<Output = T>,
+    ) -> Option<T> {
         self.note(format!("starts to wait: {}", wait.name()));
-        let output = liveness::until_end(self.caller, wait, Box::pin(future)).await?;
+        let output = liveness::until_end_of_request(self.caller, wait, sent_at, future).await?;
         self.note(format!("stops waiting: {}", wait.name()));
         Some(output)
     }

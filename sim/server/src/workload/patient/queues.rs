@@ -43,7 +43,7 @@ impl Patient<'_> {
             .grant(if expires { SHORT_TTL } else { LONG_TTL })
             .await?;
         let held = self.helper.lock(name.clone(), holder.id).await.ok()?;
-        let mut waiters = Vec::new();
+        let (mut waiters, queued_at) = (Vec::new(), world::with(|it| it.now()));
         for _ in 0..self.actor.rng.between(1, WAITERS as u64) {
             let waiter = beside(&mut waiters, self.enqueue(connection, name.clone())).await?;
             waiters.push(waiter);
@@ -74,7 +74,7 @@ impl Patient<'_> {
         beside(&mut waiters, release).await?;
         while !waiters.is_empty() {
             let first = select_all(waiters.iter_mut().map(|it| &mut it.request));
-            let ((), position, _) = self.wait(Wait::Lock, first).await?;
+            let ((), position, _) = self.wait_for_request(Wait::Lock, queued_at, first).await?;
             let lease = waiters.remove(position).lease;
             beside(&mut waiters, self.revoke(lease)).await?;
         }
