@@ -194,7 +194,7 @@ impl World {
                 Request::Propose(Bytes::from(encoded))
             }
             Call::Read(_) | Call::SerializableRead(_) | Call::ReadTxn(_) => Request::ReadIndex,
-            Call::Renew(lease) if self.traffic.is_forwarded(id, member) => {
+            Call::Renew(lease) if self.is_forwarded(id, member) => {
                 Request::LeaseRenewForwarded(LeaseId(*lease))
             }
             Call::Renew(id) => Request::LeaseRenew(LeaseId(*id)),
@@ -254,6 +254,14 @@ impl World {
         self.cx
             .push_input(member, Input::Request { ticket, request });
         Ok(())
+    }
+
+    /// Returns whether the client has sent the renewal `id` to another member than `leader`.
+    fn is_forwarded(&self, id: OperationId, leader: MemberId) -> bool {
+        match self.workload.clients.get(id.client) {
+            Some(client) => client.awaited(id.number).is_some_and(|it| it.0 != leader),
+            None => self.traffic.is_forwarded(id, leader),
+        }
     }
 
     /// Returns the identity that `member` attaches to a request from `client`: the authenticated

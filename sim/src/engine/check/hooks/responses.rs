@@ -144,13 +144,10 @@ impl Checkers {
             _ => RequestCategory::Other,
         };
         let waited = Duration::from_nanos(now_ns - pending.arrived_ns);
-        let timeout = self.setup.options.request_timeout;
-        // No client sees such an error, because the follower tries again.
-        let is_retried = pending.is_forwarded && waited < timeout;
         // A leader that has applied its own removal no longer tracks the other members.
         let is_wrong = !self.is_removed(member)
             && self.is_false_not_leader(process, pending, error)
-            || is_fault_free && !is_retried && self.needs_fault(pending, error);
+            || is_fault_free && self.needs_fault(pending, error);
         let symptom = match pending.call {
             Call::Renew(_) => Symptom::NeedlessRenewalError,
             _ => Symptom::NeedlessError,
@@ -160,9 +157,9 @@ impl Checkers {
             let failure = format!("{error} after {waited:?}");
             format!("{member} failed a request ({call}) that no fault prevented: {failure}")
         })?;
-        let timeout = match pending.is_forwarded {
-            true => timeout.min(FORWARDED_RENEWAL),
-            false => timeout,
+        let timeout = match (self.setup.options.request_timeout, pending.is_forwarded) {
+            (timeout, true) => timeout.min(FORWARDED_RENEWAL),
+            (timeout, false) => timeout,
         };
         contract::check_error(&mut self.facts, kind, error, waited, timeout)
     }
