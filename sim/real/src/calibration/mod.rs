@@ -18,6 +18,8 @@ use crate::child::{SingleRun, check_namespaces, run_all};
 /// The file in a real run's directory that holds its figures.
 const FIGURES_FILE: &str = "figures.json";
 const JOBS_MAX: u64 = 64;
+/// How many times as many simulated runs a case gets if only its real runs lose something.
+const RARE_LOSS_FACTOR: u64 = 10;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Calibrate {
@@ -33,7 +35,7 @@ pub(crate) struct Calibrate {
     /// Real runs of each case.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
     runs: u64,
-    /// Simulated runs of each case.
+    /// Simulated runs of each case. Ten times as many run if only the real runs lose something.
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
     /// Number of parallel real runs [default: one per CPU]. More can starve the members, which
@@ -74,15 +76,12 @@ impl Calibrate {
         for (case, scenario) in cases.into_iter().zip(&scenarios) {
             let directories = (0..self.runs).map(|seed| self.directory(scenario, seed));
             let real = Vec::from_iter(directories.filter_map(|it| read_figures(&it)));
-            let simulated =
-                simulate(scenario, self.seeds).inspect_err(|error| eprintln!("{error}"));
-            match simulated {
-                Ok(simulated) if !real.is_empty() => lines.push(Line {
-                    title: case.title,
-                    simulated,
-                    real,
-                }),
-                _ => has_passed = false,
+            match compare(case.title, real, self.seeds, |it| simulate(scenario, it)) {
+                Ok(line) => lines.push(line),
+                Err(error) => {
+                    eprintln!("{error}");
+                    has_passed = false;
+                }
             }
         }
         let text = table::markdown(&lines);
@@ -143,18 +142,42 @@ impl Calibrate {
     }
 }
 
-fn simulate(scenario: &Scenario, seeds: u64) -> Result<Vec<Figures>, String> {
-    let run = |seed: u64| {
-        let report = run_at_most(scenario.sample(seed), false, u64::MAX);
-        match report.failure {
-            Some(it) => Err(format!(
-                "{}, seed {seed}, in simulation: {}",
-                scenario.file, it.message
-            )),
-            None => Ok(Figures::of(&report.availability)),
-        }
+/// Sets the `real` runs of a case against simulated ones.
+fn compare(
+    title: String,
+    real: Vec<Figures>,
+    seeds: u64,
+    simulate: impl Fn(u64) -> Result<Figures, String>,
+) -> Result<Line, String> {
+    if real.is_empty() {
+        return Err(format!("{title}: no real run has passed"));
+    }
+    let simulated = (0..seeds).map(&simulate).collect::<Result<_, _>>()?;
+    let mut line = Line {
+        title,
+        simulated,
+        real,
     };
-    (0..seeds).map(run).collect()
+    // A few runs can miss a rare loss. More runs also widen the spread, which must not excuse a
+    // figure that differs.
+    let agreements = line.cells().map(|(_, agreement)| agreement);
+    if agreements.contains(&Agreement::MissedLoss) && !agreements.contains(&Agreement::Different) {
+        for seed in seeds..seeds.saturating_mul(RARE_LOSS_FACTOR) {
+            line.simulated.push(simulate(seed)?);
+        }
+    }
+    Ok(line)
+}
+
+fn simulate(scenario: &Scenario, seed: u64) -> Result<Figures, String> {
+    let report = run_at_most(scenario.sample(seed), false, u64::MAX);
+    match report.failure {
+        Some(it) => Err(format!(
+            "{}, seed {seed}, in simulation: {}",
+            scenario.file, it.message
+        )),
+        None => Ok(Figures::of(&report.availability)),
+    }
 }
 
 fn read_figures(directory: &Path) -> Option<Figures> {
@@ -165,4 +188,44 @@ fn write(file: &Path, text: &str) -> Result<(), String> {
     let created = fs::create_dir_all(file.parent().expect("it is in the output directory"));
     let written = created.and_then(|()| fs::write(file, text));
     written.map_err(|error| format!("{}: {error}", file.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_sim::report::comparison::GroupFigures;
+
+    use super::*;
+
+    /// Returns a run in which each group of clients loses `lost` of its 100 leases.
+    fn run(lost: u64) -> Figures {
+        let mut group = serde_json::json!(GroupFigures::default());
+        (group["leases"], group["lost_leases"]) = (100.into(), lost.into());
+        Figures {
+            groups: vec![serde_json::from_value(group).unwrap(); 5],
+        }
+    }
+
+    /// Returns the number of simulated runs, and the agreement about leases.
+    fn verdict(real: Figures, simulate: impl Fn(u64) -> Figures) -> (usize, Agreement) {
+        let line = compare(String::new(), vec![real], 2, |seed| Ok(simulate(seed))).unwrap();
+        (line.simulated.len(), line.cells()[6].1)
+    }
+
+    #[test]
+    fn a_loss_counts_as_missed_only_if_ten_times_as_many_runs_miss_it() {
+        let rare = |seed| run(u64::from(seed == 19));
+        assert_eq!(verdict(run(0), rare), (2, Agreement::Close));
+        assert_eq!(verdict(run(1), rare), (20, Agreement::Close));
+        assert_eq!(verdict(run(1), |_| run(0)), (20, Agreement::MissedLoss));
+    }
+
+    #[test]
+    fn more_runs_do_not_excuse_a_figure_that_differs() {
+        let simulate = |seed| {
+            let mut figures = run(if seed < 2 { 50 } else { 1 });
+            figures.groups[3] = GroupFigures::default();
+            figures
+        };
+        assert_eq!(verdict(run(1), simulate), (2, Agreement::Different));
+    }
 }
