@@ -215,7 +215,7 @@ impl PeerClient {
         Ok(response.ttl)
     }
 
-    /// Renews leases, and returns their TTLs in seconds, or 0 for one that was not renewed.
+    /// Renews leases, and returns their TTLs in seconds, as [`renewals`] describes.
     pub(super) async fn lease_renew_batch(
         &self,
         endpoint: &Endpoint,

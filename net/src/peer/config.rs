@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::limits::IO_TIMEOUT;
+use super::limits::{IO_TIMEOUT, RENEWALS_MAX};
 use super::security::PeerTls;
 
 /// Settings that apply to every peer connection.
@@ -19,6 +19,8 @@ pub struct TransportConfig {
     pub local_address: Option<IpAddr>,
     /// TLS settings for inbound and outbound `https` and `unixs` connections.
     pub tls: Option<PeerTls>,
+    /// The file descriptors for lease renewals that go to a leader which takes no batches.
+    pub renewal_descriptors: usize,
 }
 
 impl TransportConfig {
@@ -30,6 +32,7 @@ impl TransportConfig {
             write_timeout: IO_TIMEOUT,
             local_address: None,
             tls: None,
+            renewal_descriptors: RENEWALS_MAX,
         }
     }
 }

@@ -173,10 +173,11 @@ impl Connector {
 
     /// Builds an HTTP/1.1 client with a connection pool of its own.
     pub(super) fn client<B: Body<Data = Bytes> + Send>(&self) -> Client<Self, B> {
+        let renewals = RENEWALS_MAX.max(self.config.renewal_descriptors) + RENEWAL_BATCHES_MAX;
         Client::builder(Executor::new())
             .pool_timer(Timer::new())
             .pool_idle_timeout((PROBE_INTERVAL + IO_TIMEOUT) / 2)
-            .pool_max_idle_per_host(PIPELINE_WORKERS + 2 + RENEWALS_MAX + RENEWAL_BATCHES_MAX)
+            .pool_max_idle_per_host(PIPELINE_WORKERS + 2 + renewals)
             .build(self.clone())
     }
 }

@@ -76,7 +76,8 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const CONNECTIONS_MAX: usize = 1024;
 
 /// Maximum number of single lease renewals that a follower has in flight to the leader. Each needs
-/// its own HTTP/1.1 connection, so at most this number completes per round trip.
+/// its own HTTP/1.1 connection, so at most this number completes per round trip. An etcd leader
+/// takes no batches, and gets as many as the follower's file descriptors allow.
 pub const RENEWALS_MAX: usize = 64;
 
 /// Maximum number of batches of lease renewals that a follower has in flight to the leader. A batch

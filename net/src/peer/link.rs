@@ -16,7 +16,7 @@ use tracing::{error, info, warn};
 
 use super::codec::Stream;
 use super::duplicate::DuplicateDetector;
-use super::limits::{FORWARDED_MAX, PIPELINE_WORKERS, RENEWALS_MAX};
+use super::limits::{FORWARDED_MAX, PIPELINE_WORKERS};
 use super::picker::EndpointPicker;
 use super::ping::Ping;
 use super::pipeline::{self, Pipeline};
@@ -26,7 +26,6 @@ use super::send_queue::{OfferResult, SendQueue};
 use super::status::{PeerStatus, Status};
 use super::transport::Shared;
 use super::{probe, reader};
-use crate::rt::tunable;
 
 /// All transport state for one peer. Dropping a `Link` aborts its tasks and closes the streams to
 /// and from the peer.
@@ -38,9 +37,8 @@ pub(super) struct Link {
     msgapp: Arc<SendQueue>,
     message: Arc<SendQueue>,
     pub(super) pipeline: Arc<Pipeline>,
-    /// Limits the single lease renewals that are forwarded to this peer. Each peer has its own
-    /// permits, so that an unresponsive former leader cannot delay calls to its successor.
-    pub(super) renewal_permits: Arc<Semaphore>,
+    /// Limits the lease renewals that are forwarded to this peer. Each peer has its own permits, so
+    /// that an unresponsive former leader cannot delay calls to its successor.
     pub(super) renewal_batches: Arc<RenewalBatches>,
     /// Limits the other forwarded requests separately, so that they cannot delay lease renewals.
     pub(super) request_permits: Arc<Semaphore>,
@@ -93,11 +91,10 @@ impl Link {
         }
         let probe = probe::run(Arc::clone(shared), Arc::clone(&picker), Arc::clone(&status));
         tasks.push(shared.runtimes.requests.spawn(probe).abort_handle());
-        let renewal_permits = Arc::new(Semaphore::new(tunable("renewals", RENEWALS_MAX, 1)));
         let renewal_batches = RenewalBatches::new(
             shared.client.clone(),
             Arc::clone(&picker),
-            Arc::clone(&renewal_permits),
+            shared.config.renewal_descriptors,
         );
         Self {
             urls,
@@ -106,7 +103,6 @@ impl Link {
             msgapp,
             message,
             pipeline,
-            renewal_permits,
             renewal_batches: Arc::new(renewal_batches),
             request_permits: Arc::new(Semaphore::new(FORWARDED_MAX)),
             ping: Arc::default(),

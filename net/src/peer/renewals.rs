@@ -1,12 +1,12 @@
 //! Combines the lease renewals that a follower forwards at the same moment into one request.
 //!
 //! No renewal waits for others to arrive. A batch carries those that are ready when its task runs.
-//! The leader reports only the leases that it has renewed, and the follower forwards each of the
-//! others on its own, as etcd does. That also handles every error, and a leader that runs etcd.
+//! The leader reports the leases that it has renewed or does not know. The follower forwards each
+//! of the others on its own, as etcd does. That also handles every error, and an etcd leader.
 //! A lone renewal skips the batch, unless the limit on single renewals has been reached.
 //!
-//! The request is a list of lease IDs. The response lists their TTLs, with 0 for "not renewed".
-//! Both are sequences of big-endian 64-bit integers.
+//! The request is a list of lease IDs. The response lists their TTLs, with 0 for "not renewed" and
+//! [`NOT_FOUND`]. Both are sequences of big-endian 64-bit integers.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -16,12 +16,15 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 
 use super::client::{CallError, PeerClient};
-use super::limits::{LEASE_REQUEST_BYTES_MAX, RENEWAL_BATCHES_MAX};
+use super::limits::{LEASE_REQUEST_BYTES_MAX, RENEWAL_BATCHES_MAX, RENEWALS_MAX};
 use super::picker::EndpointPicker;
 use crate::rt::tunable;
 
 /// The path of a batch, which etcd lacks.
 pub(super) const BATCH_PATH: &str = "/leases/batch";
+
+/// The TTL of a lease that does not exist.
+pub(super) const NOT_FOUND: i64 = -1;
 
 const BATCH_RENEWALS_MAX: usize = LEASE_REQUEST_BYTES_MAX / size_of::<i64>();
 
@@ -35,7 +38,10 @@ pub(super) struct RenewalBatches {
     picker: Arc<EndpointPicker>,
     /// Each batch in flight takes one of these.
     permits: Semaphore,
+    /// Limits the renewals that are forwarded on their own.
     single_permits: Arc<Semaphore>,
+    /// Replaces that limit while the peer refuses batches.
+    unbatched_permits: Arc<Semaphore>,
     state: Mutex<State>,
 }
 
@@ -47,6 +53,13 @@ struct State {
     refused_at: Option<Instant>,
 }
 
+impl State {
+    fn is_refused(&self) -> bool {
+        self.refused_at
+            .is_some_and(|it| it.elapsed() < REFUSAL_PAUSE)
+    }
+}
+
 type Batch = Mutex<Vec<Renewal>>;
 
 #[derive(Debug)]
@@ -56,22 +69,31 @@ struct Renewal {
 }
 
 impl RenewalBatches {
-    /// `single_permits` limits the renewals that are forwarded on their own.
-    pub(super) fn new(
-        client: PeerClient,
-        picker: Arc<EndpointPicker>,
-        single_permits: Arc<Semaphore>,
-    ) -> Self {
+    pub(super) fn new(client: PeerClient, picker: Arc<EndpointPicker>, descriptors: usize) -> Self {
+        let single_permits = Arc::new(Semaphore::new(tunable("renewals", RENEWALS_MAX, 1)));
         Self {
             client,
             picker,
             permits: Semaphore::new(tunable("renewals", RENEWAL_BATCHES_MAX, 1)),
+            unbatched_permits: match descriptors > RENEWALS_MAX {
+                true => Arc::new(Semaphore::new(descriptors)),
+                false => Arc::clone(&single_permits),
+            },
             single_permits,
             state: Mutex::default(),
         }
     }
 
-    /// Returns the TTL if a batch has renewed the lease. Otherwise, the caller must forward it.
+    /// Returns the permits for single renewals. etcd needs a connection for every renewal, and does
+    /// not limit them.
+    pub(super) fn single_permits(&self) -> &Arc<Semaphore> {
+        match lock(&self.state).is_refused() {
+            true => &self.unbatched_permits,
+            false => &self.single_permits,
+        }
+    }
+
+    /// Returns the TTL or [`NOT_FOUND`] from a batch. Otherwise, the caller must forward it.
     pub(super) async fn renew(self: Arc<Self>, lease: LeaseId) -> Option<i64> {
         let (ttl, renewed) = oneshot::channel();
         self.join(Renewal { lease, ttl });
@@ -80,10 +102,7 @@ impl RenewalBatches {
 
     fn join(self: &Arc<Self>, renewal: Renewal) {
         let mut state = lock(&self.state);
-        if state
-            .refused_at
-            .is_some_and(|it| it.elapsed() < REFUSAL_PAUSE)
-        {
+        if state.is_refused() {
             return;
         }
         if let Some(batch) = state.open.upgrade()
@@ -120,7 +139,7 @@ impl RenewalBatches {
         match result {
             Ok(ttls) => {
                 let results = renewals.into_iter().zip(ttls);
-                for (renewal, ttl) in results.filter(|(_, ttl)| *ttl > 0) {
+                for (renewal, ttl) in results.filter(|(_, ttl)| *ttl > 0 || *ttl == NOT_FOUND) {
                     // The send fails if the caller has given up.
                     let _ = renewal.ttl.send(ttl);
                 }

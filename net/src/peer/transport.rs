@@ -35,6 +35,7 @@ use super::json::Versions;
 use super::limits::REMOTES_MAX;
 use super::link::{Link, Remote, Route};
 use super::probe_history::ProbeSummary;
+use super::renewals::NOT_FOUND;
 use super::runtimes::{PeerRuntimes, run_on};
 use super::send_queue::SendQueueBody;
 use super::snapshot::{self, SnapshotClient};
@@ -412,13 +413,15 @@ impl Transport {
             Some(link) => Arc::clone(&link.renewal_batches),
             None => return Err(CallError::UnknownMember),
         };
-        if let Some(ttl) = batches.renew(id).await {
-            return Ok(ttl);
+        match batches.renew(id).await {
+            Some(NOT_FOUND) => return Err(CallError::NotFound("lease not found".to_owned())),
+            Some(ttl) => return Ok(ttl),
+            None => {}
         }
         let call = move |client: PeerClient, endpoint| async move {
             client.lease_renew(&endpoint, id).await
         };
-        self.forward(leader, |link| &link.renewal_permits, call)
+        self.forward(leader, |link| link.renewal_batches.single_permits(), call)
             .await
     }
 

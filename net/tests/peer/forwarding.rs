@@ -1,17 +1,23 @@
 //! Tests that forwarded requests do not wait for an unrelated peer, URL or caller.
 
-use futures_util::FutureExt as _;
+use std::sync::Arc;
+
 use futures_util::future::{join_all, select_all};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use quorate_core::primitives::types::{LeaseId, MemberId};
 use quorate_core::protocol::interface::Peer;
-use quorate_net::peer::CallError;
 use quorate_net::peer::limits::RENEWALS_MAX;
-use tokio::io::AsyncWriteExt as _;
-use tokio::net::TcpListener;
+use quorate_net::peer::{CallError, Service};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use super::fixed_node::{LEASE, LEASE_SLOW, LEASE_STUCK};
-use super::member::{Member, TEST_TIMEOUT, heartbeat, next_request, pair};
+use super::member::{CLUSTER, Member, TEST_TIMEOUT, config, heartbeat, next_request, pair};
+
+const NOT_FOUND: &[u8] =
+    b"HTTP/1.1 404 Not Found\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
 
 /// Starts more calls to `busy` than there are permits and stops polling them. Then calls `leader`.
 async fn call_behind_stalled_calls(follower: &Member, busy: MemberId, leader: MemberId) {
@@ -65,7 +71,6 @@ async fn simultaneous_renewals_share_a_request_until_the_leader_refuses_one() {
     let (ttls, _) = tokio::join!(renew_two(), respond("/leases/batch", &both));
     assert!(matches!(ttls.unwrap()[..], [Ok(30), Ok(40)]));
 
-    let missing = b"HTTP/1.1 404 Not Found\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
     for paths in [
         &["/leases/batch", "/leases", "/leases"][..],
         &["/leases"; 2],
@@ -73,7 +78,7 @@ async fn simultaneous_renewals_share_a_request_until_the_leader_refuses_one() {
         let respond_to_all = async {
             let mut streams = Vec::new();
             for path in paths {
-                streams.push(respond(path, missing).await);
+                streams.push(respond(path, NOT_FOUND).await);
             }
             streams
         };
@@ -95,24 +100,90 @@ async fn stuck_or_unknown_lease_does_not_affect_the_others_in_its_batch() {
     }
 }
 
+/// Starts a follower with descriptors for four times as many single renewals.
+async fn follower_with_many_descriptors() -> Member {
+    let mut config = config();
+    config.renewal_descriptors = 4 * RENEWALS_MAX;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    Member::serve(MemberId(1), CLUSTER, listener, config)
+}
+
 #[tokio::test]
-async fn lone_renewal_does_not_queue_behind_stuck_ones() {
-    let (leader, follower) = pair().await;
+async fn lone_renewal_of_a_healthy_or_unknown_lease_does_not_queue_behind_stuck_ones() {
+    let (leader, follower) = (
+        Member::start(2).await,
+        follower_with_many_descriptors().await,
+    );
+    follower.transport.update_peers(vec![leader.peer()]);
     let renew = |id| follower.transport.lease_renew(leader.id, id).boxed();
-    let stuck = select_all((0..RENEWALS_MAX).map(|_| renew(LEASE_STUCK)));
-    let healthy = async {
-        // This ends the batch, so each stuck renewal arrives again on its own.
+    let count = 2 * RENEWALS_MAX;
+    let stuck = select_all((0..count).map(|_| renew(LEASE_STUCK)));
+    let mut requests = leader.node.slow_requests.subscribe();
+    let others = async {
+        // This ends the batch, so the stuck renewals arrive again on their own, up to the limit.
         renew(LEASE).await.unwrap();
-        let mut requests = leader.node.slow_requests.subscribe();
-        let all_sent = requests.wait_for(|count| *count == 2 * RENEWALS_MAX);
+        let all_sent = requests.wait_for(|it| *it >= count + RENEWALS_MAX);
         all_sent.await.unwrap();
-        renew(LEASE).await
+        (renew(LEASE).await, renew(LeaseId(1)).await)
     };
     tokio::select! {
         biased;
-        _ = stuck => panic!("the renewal waited for a stuck one"),
-        ttl = healthy => assert_eq!(ttl.unwrap(), 60),
+        _ = stuck => panic!("a renewal waited for a stuck one"),
+        results = timeout(TEST_TIMEOUT, others) => {
+            assert!(matches!(results, Ok((Ok(60), Err(CallError::NotFound(_))))));
+        }
     }
+    assert_eq!(*requests.borrow(), count + RENEWALS_MAX);
+}
+
+#[tokio::test]
+async fn slow_renewals_do_not_block_others_behind_a_leader_without_batches() {
+    let (follower, leader) = (follower_with_many_descriptors().await, MemberId(2));
+    let fake_leader = follower.set_fake_peer(leader).await;
+    let next_renewal = async || loop {
+        let (request, mut stream) = next_request(&fake_leader).await;
+        match request.as_str() {
+            "POST /leases" => return stream,
+            "POST /leases/batch" => stream.write_all(NOT_FOUND).await.unwrap(),
+            _ => {}
+        }
+    };
+    // One at a time, so that the follower learns of the refusal only once it is at its limit.
+    let (mut calls, mut open) = (FuturesUnordered::new(), Vec::new());
+    for _ in 0..RENEWALS_MAX + 8 {
+        calls.push(follower.transport.lease_renew(leader, LEASE));
+        tokio::select! {
+            biased;
+            _ = calls.next() => panic!("a renewal waited for an earlier one to time out"),
+            stream = next_renewal() => open.push(stream),
+        }
+    }
+}
+
+#[tokio::test]
+async fn nearly_full_peer_port_closes_a_connection_after_its_response() {
+    let member = Member::start(1).await;
+    let service = Service::new(Arc::clone(&member.transport), Arc::clone(&member.node));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let service = Arc::new(service.with_connections_max(10));
+    tokio::spawn(service.serve(listener, std::future::pending()));
+    let mut open = Vec::new();
+    for _ in 0..9 {
+        open.push(TcpStream::connect(address).await.unwrap());
+    }
+    let is_closed = async |stream: &mut TcpStream| {
+        stream
+            .write_all(b"GET /version HTTP/1.1\r\n\r\n")
+            .await
+            .unwrap();
+        let mut response = vec![0; 4096];
+        let read = stream.read(&mut response).await.unwrap();
+        String::from_utf8_lossy(&response[..read]).contains("connection: close")
+    };
+    assert!(is_closed(open.last_mut().unwrap()).await);
+    let mut to_empty_port = TcpStream::connect(member.address).await.unwrap();
+    assert!(!is_closed(&mut to_empty_port).await);
 }
 
 #[tokio::test]

@@ -20,12 +20,14 @@ const RESERVE_MAX: usize = 8192;
 /// plausible number of scrapers and health probes.
 const METRICS_MAX: usize = 1024;
 
-/// The maximum number of connections for each class of listener.
+/// The maximum number of connections for each class of listener, and to the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Budget {
     pub(super) clients: usize,
     pub(super) metrics: usize,
     pub(super) peers: usize,
+    /// The part of the reserve for the renewals that a follower forwards to an etcd leader.
+    pub(super) renewals: usize,
 }
 
 impl Budget {
@@ -44,6 +46,7 @@ impl Budget {
             clients: available - reserve - peers - metrics,
             metrics,
             peers,
+            renewals: reserve / 4,
         }
     }
 }

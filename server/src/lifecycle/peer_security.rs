@@ -10,6 +10,7 @@ use quorate_net::tls::TlsError;
 use tracing::{info, warn};
 
 use super::certificates;
+use super::descriptors::Budget;
 use super::start_error::StartError;
 use crate::config::{Config, texts};
 
@@ -21,6 +22,7 @@ pub(crate) fn transport_config(config: &Config) -> Result<TransportConfig, Start
         write_timeout: config.raft_write_timeout,
         local_address: local_address(config),
         tls: Some(tls(config).map_err(StartError::PeerSecurity)?),
+        renewal_descriptors: Budget::of_process().renewals,
     })
 }
 

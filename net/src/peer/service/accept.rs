@@ -5,7 +5,8 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{Request, Response};
+use http::header::CONNECTION;
+use http::{HeaderValue, Request, Response};
 use http_body_util::Either;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -24,6 +25,18 @@ use crate::peer::security::PeerTls;
 use crate::rejections::{ConnectionLog, HTTP1_HEADERS_MAX, RejectionLog};
 use crate::rt::{ConnectionLimit, JoinSet, Listener, Timer};
 
+/// Above this share of a listener's limit, a connection closes after its response. Peers would
+/// otherwise keep every place in their pools, and a new Raft stream or renewal would wait for one.
+/// TLS connections stay open: a handshake for each request would itself keep the port full.
+const POOLED_SHARE_MAX: f64 = 0.8;
+
+/// What a connection shares with the others of its listener.
+pub(super) struct Accepted {
+    log: ConnectionLog,
+    /// The limit of a listener without TLS.
+    limit: Option<ConnectionLimit>,
+}
+
 /// A peer listener and its settings.
 pub(super) struct Acceptor {
     pub(super) listener: Listener,
@@ -38,7 +51,7 @@ impl Acceptor {
     /// Passes each authenticated connection to `serve`. Dropping the future closes them all.
     pub(super) async fn run<F>(
         self,
-        serve: impl Fn(Connection, ConnectionLog) -> F + Clone + Send + 'static,
+        serve: impl Fn(Connection, Accepted) -> F + Clone + Send + 'static,
     ) where
         F: Future<Output = ()> + Send,
     {
@@ -55,7 +68,7 @@ impl Acceptor {
                 continue;
             }
             let (serve, tls, write_timeout) = (serve.clone(), self.tls.clone(), self.write_timeout);
-            let log = rejections.of(remote);
+            let (log, limit) = (rejections.of(remote), tls.is_none().then(|| limit.clone()));
             let handshakes = self.handshakes.clone();
             connections.spawn(async move {
                 let connection = match tls {
@@ -69,7 +82,7 @@ impl Acceptor {
                 };
                 // `PeerTls::accept` has already logged a failed handshake.
                 if let Ok(connection) = connection {
-                    serve(connection, log).await;
+                    serve(connection, Accepted { log, limit }).await;
                 }
                 drop(permit);
             });
@@ -81,24 +94,28 @@ impl Acceptor {
 /// it moves to the runtime `streams`.
 pub(super) async fn serve_http<F>(
     connection: Connection,
-    log: Option<ConnectionLog>,
+    accepted: Option<Accepted>,
     streams: Handle,
     handle: impl Fn(Request<Incoming>) -> F + Send + 'static,
 ) where
     F: Future<Output = Response<PeerBody>> + Send + 'static,
 {
+    let (log, limit) = accepted.map_or((None, None), |it| (Some(it.log), it.limit));
     let half_close = HalfClose::default();
     let connection = TokioIo::new(half_close.wrap(connection));
     let stream_opened = Arc::new(Notify::new());
     let on_stream = Arc::clone(&stream_opened);
     let handler = service_fn(move |request| {
         let (guard, response) = (half_close.guard(&request), handle(request));
-        let on_stream = Arc::clone(&on_stream);
+        let (on_stream, limit) = (Arc::clone(&on_stream), limit.clone());
         async move {
             let _guard = guard;
-            let response = response.await;
+            let mut response = response.await;
             if let Either::Right(_stream) = response.body() {
                 on_stream.notify_one();
+            } else if limit.is_some_and(|it| it.usage() > POOLED_SHARE_MAX) {
+                let close = HeaderValue::from_static("close");
+                response.headers_mut().insert(CONNECTION, close);
             }
             Ok::<_, Infallible>(response)
         }

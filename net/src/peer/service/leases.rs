@@ -2,8 +2,6 @@
 //!
 //! The node times them out, because only it can tell a slow quorum from a lease that is stuck.
 
-use std::future::ready;
-
 use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
@@ -81,7 +79,7 @@ impl<N: LocalNode> Service<N> {
         .encode_to_vec())
     }
 
-    /// Responds as soon as the first renewal succeeds, with all that have by then. One quorum round
+    /// Responds as soon as the first renewal succeeds, with all results so far. One quorum round
     /// serves them all, but an unknown lease fails sooner, and an expired one waits for its
     /// revocation.
     async fn lease_renew_batch(&self, body: &[u8]) -> Response<PeerBody> {
@@ -91,12 +89,21 @@ impl<N: LocalNode> Service<N> {
         let mut ttls = vec![0; leases.len()];
         let renew = |(position, id): (usize, i64)| {
             let renewal = self.node.lease_renew(LeaseId(id));
-            renewal.map(move |result| Some((position, result.ok().filter(|ttl| *ttl > 0)?)))
+            renewal.map(move |result| match result {
+                Ok(ttl) => (position, ttl),
+                Err(RequestError::LeaseNotFound) => (position, renewals::NOT_FOUND),
+                Err(_) => (position, 0),
+            })
         };
         let pending: FuturesUnordered<_> = leases.into_iter().enumerate().map(renew).collect();
-        let mut done = pending.filter_map(ready).ready_chunks(ttls.len().max(1));
-        for (position, ttl) in done.next().await.unwrap_or_default() {
-            ttls[position] = ttl;
+        let mut done = pending.ready_chunks(ttls.len().max(1));
+        while let Some(results) = done.next().await {
+            for &(position, ttl) in &results {
+                ttls[position] = ttl;
+            }
+            if results.iter().any(|(_, ttl)| *ttl > 0) {
+                break;
+            }
         }
         let body = renewals::encode(ttls);
         full_response(StatusCode::OK, "application/octet-stream", body)

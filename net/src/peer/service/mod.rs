@@ -39,7 +39,7 @@ use quorate_core::primitives::types::{LeaseId, MemberId, Revision};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;
 
-use self::accept::{Acceptor, serve_http};
+use self::accept::{Accepted, Acceptor, serve_http};
 pub use self::rejoin::SharedJoiner;
 use self::responses::{error_response, full_response, require_method};
 use super::client::{PROMOTE_PATH, REJOIN_PATH, VALUE_PATH};
@@ -54,7 +54,6 @@ use super::security::PeerTls;
 use super::send_queue::SendQueueBody;
 use super::snapshot::IncomingSnapshot;
 use super::transport::Transport;
-use crate::rejections::ConnectionLog;
 use crate::rt::Listener;
 
 /// The operations of the local member that the peer service depends on.
@@ -192,7 +191,9 @@ impl<N: LocalNode> Service<N> {
             connections_max: self.connections_max,
             write_timeout: self.transport.config().write_timeout,
         };
-        let serve = move |connection, log| Arc::clone(&self).serve_and_log(connection, Some(log));
+        let serve = move |connection, accepted| {
+            Arc::clone(&self).serve_accepted(connection, Some(accepted))
+        };
         tokio::select! {
             () = stop => {}
             () = acceptor.run(serve) => {}
@@ -201,10 +202,10 @@ impl<N: LocalNode> Service<N> {
 
     /// Serves one connection until it closes.
     pub async fn serve_connection(self: Arc<Self>, connection: Connection) {
-        self.serve_and_log(connection, None).await;
+        self.serve_accepted(connection, None).await;
     }
 
-    async fn serve_and_log(self: Arc<Self>, connection: Connection, log: Option<ConnectionLog>) {
+    async fn serve_accepted(self: Arc<Self>, connection: Connection, accepted: Option<Accepted>) {
         let streams = self.transport.runtimes().streams.clone();
         // The connection may end on the streams' thread, which must not drop the local node.
         let service = Arc::downgrade(&self);
@@ -217,7 +218,7 @@ impl<N: LocalNode> Service<N> {
                 }
             }
         };
-        serve_http(connection, log, streams, handle).await;
+        serve_http(connection, accepted, streams, handle).await;
     }
 
     /// Routes one request to its handler and returns the response.

@@ -69,11 +69,14 @@ impl SharedJoiner {
             connections_max: WAITING_CONNECTIONS_MAX,
             write_timeout: config.write_timeout,
         };
-        let serve = move |connection, log| {
+        let serve = move |connection, accepted| {
             let joiner = self.clone();
-            serve_http(connection, Some(log), Handle::current(), move |request| {
-                joiner.clone().handle(request)
-            })
+            serve_http(
+                connection,
+                Some(accepted),
+                Handle::current(),
+                move |request| joiner.clone().handle(request),
+            )
         };
         acceptor.run(serve).await;
     }
