@@ -36,3 +36,21 @@ fn scenario_parses_and_passes() {
     let error = Scenario::parse("x.toml", "format = 2\n").unwrap_err();
     assert!(error.to_string().starts_with("x.toml:1:"), "{error}");
 }
+
+#[test]
+fn forwarded_renewal_may_time_out_early_behind_a_slow_revocation() {
+    let text = "format = 1\n\
+        cluster = { members = 3, tick = '1s', election_ticks = 5 }\n\
+        network = { delay = '500ms' }\n\
+        time = { safety = '2m' }\n\
+        load = [{ kind = 'mixed', clients = 6, leases = 0.9, ttl = '8s', rate = 6 }]\n";
+    let scenario = Scenario::parse("slow-revocations.toml", text).unwrap();
+    let timeouts = (0..12).filter_map(|seed| {
+        let mut report = run_scenario(&scenario, seed, false);
+        assert!(report.failure.is_none(), "{:?}", report.failure);
+        report
+            .counts
+            .remove("exempt: early timeout of a forwarded renewal")
+    });
+    assert!(timeouts.sum::<u64>() > 0);
+}

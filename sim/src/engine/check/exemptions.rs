@@ -33,6 +33,9 @@ pub(crate) const UNCACHED_ENTRIES: &str =
 /// The deadline starts when the client has read its response.
 pub(crate) const OPEN_RESPONSE: &str =
     "exempt: release of resources, while a slow client reads a response";
+/// A write that the renewal waits for takes over a second. The follower tries again, so no client
+/// sees the error. Ends at the request timeout.
+pub(crate) const RETRIED_RENEWAL: &str = "exempt: early timeout of a forwarded renewal";
 /// The disk delays a deletion, the entries are not committed, or the operator must add space first.
 pub(crate) const UNPURGEABLE_WAL: &str = "exempt: a full volume, while its WAL cannot be purged";
 /// The recovery tool can probe only the members that its data directory lists.

@@ -19,7 +19,8 @@ use crate::engine::check::lease_queries::{check_attached, check_listed, check_re
 use crate::engine::check::outcome::Diagnose;
 use crate::engine::check::symptoms::Symptom;
 use crate::engine::check::{
-    Checked, Violation, convergence, durability, linearizability, read_index, show, strict,
+    Checked, Violation, convergence, durability, exemptions, linearizability, read_index, show,
+    strict,
 };
 use crate::engine::clients::workload::call::{Call, Reply};
 use crate::engine::clients::workload::client::{OPERATOR, PROBE};
@@ -144,10 +145,16 @@ impl Checkers {
             _ => RequestCategory::Other,
         };
         let waited = Duration::from_nanos(now_ns - pending.arrived_ns);
+        let is_needless = is_fault_free && self.needs_fault(pending, error);
+        let timeout = self.setup.options.request_timeout;
+        let is_retried = is_needless && pending.is_forwarded && waited < timeout;
+        let is_retried = self
+            .coverage
+            .exempts(is_retried, exemptions::RETRIED_RENEWAL);
         // A leader that has applied its own removal no longer tracks the other members.
         let is_wrong = !self.is_removed(member)
             && self.is_false_not_leader(process, pending, error)
-            || is_fault_free && self.needs_fault(pending, error);
+            || is_needless && !is_retried;
         let symptom = match pending.call {
             Call::Renew(_) => Symptom::NeedlessRenewalError,
             _ => Symptom::NeedlessError,
@@ -157,9 +164,9 @@ impl Checkers {
             let failure = format!("{error} after {waited:?}");
             format!("{member} failed a request ({call}) that no fault prevented: {failure}")
         })?;
-        let timeout = match (self.setup.options.request_timeout, pending.is_forwarded) {
-            (timeout, true) => timeout.min(FORWARDED_RENEWAL),
-            (timeout, false) => timeout,
+        let timeout = match pending.is_forwarded {
+            true => timeout.min(FORWARDED_RENEWAL),
+            false => timeout,
         };
         contract::check_error(&mut self.facts, kind, error, waited, timeout)
     }
