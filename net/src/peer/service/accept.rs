@@ -30,7 +30,7 @@ use crate::rt::{ConnectionLimit, JoinSet, Listener, Timer};
 /// TLS connections stay open: a handshake for each request would itself keep the port full.
 const POOLED_SHARE_MAX: f64 = 0.8;
 
-/// What a connection shares with the others of its listener.
+/// The rejection log and the limit of the listener that accepted a connection.
 pub(super) struct Accepted {
     log: ConnectionLog,
     /// The limit of a listener without TLS.
