@@ -4,8 +4,13 @@ use std::net::TcpStream;
 
 use futures_util::future::try_join_all;
 use quorate_proto::etcdserverpb as pb;
-use quorate_testkit::{Cluster, Member, free_address, http, quorate_with_shell_setup};
+use quorate_testkit::{
+    CertificateAuthority, Cluster, Member, free_address, http, quorate_with_shell_setup,
+    tls_connect,
+};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
+use crate::peer_security::mutual_tls_cluster;
 use crate::proxy::Proxy;
 
 const FILE_LIMIT: &str = "ulimit -n 200";
@@ -97,4 +102,23 @@ async fn forwarded_requests_do_not_fill_the_peer_port_of_the_leader() {
     for member in members.iter() {
         assert!(!member.has_logged("reached the limit on peer connections"));
     }
+}
+
+#[tokio::test]
+async fn full_peer_port_does_not_close_a_tls_connection_after_its_response() {
+    let ca = CertificateAuthority::new();
+    ca.issue("a", "peer", &["localhost", "127.0.0.1"]);
+    let members = mutual_tls_cluster(&ca, &["a"])
+        .map(|it| it.with_shell_setup(FILE_LIMIT))
+        .started();
+    let peer = members[0].peer_address();
+    let mut stream = tls_connect(&peer, &ca.identity("a")).await.unwrap();
+    let _idle = flood(&peer);
+    members[0].wait_for_log("reached the limit on peer connections");
+
+    let requests = "GET /version HTTP/1.1\r\n\r\n".to_owned() + &http::get_request("/version");
+    stream.write_all(requests.as_bytes()).await.unwrap();
+    let mut responses = String::new();
+    stream.read_to_string(&mut responses).await.unwrap();
+    assert_eq!(responses.matches("200 OK").count(), 2, "{responses}");
 }
