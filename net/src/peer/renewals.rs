@@ -144,8 +144,9 @@ impl RenewalBatches {
                     let _ = renewal.ttl.send(ttl);
                 }
             }
-            Err(CallError::Unreachable(_)) => {}
-            Err(_) => lock(&self.state).refused_at = Some(Instant::now()),
+            // Only this error shows that the peer lacks the path, and so gets the higher limit.
+            Err(CallError::NotFound(_)) => lock(&self.state).refused_at = Some(Instant::now()),
+            Err(_) => {}
         }
     }
 

@@ -71,14 +71,17 @@ async fn simultaneous_renewals_share_a_request_until_the_leader_refuses_one() {
     let (ttls, _) = tokio::join!(renew_two(), respond("/leases/batch", &both));
     assert!(matches!(ttls.unwrap()[..], [Ok(30), Ok(40)]));
 
-    for paths in [
-        &["/leases/batch", "/leases", "/leases"][..],
-        &["/leases"; 2],
+    let failed = b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
+    let single = ("/leases", NOT_FOUND);
+    for exchanges in [
+        &[("/leases/batch", &failed[..]), single, single][..],
+        &[("/leases/batch", NOT_FOUND), single, single],
+        &[single; 2],
     ] {
         let respond_to_all = async {
             let mut streams = Vec::new();
-            for path in paths {
-                streams.push(respond(path, NOT_FOUND).await);
+            for (path, response) in exchanges {
+                streams.push(respond(path, response).await);
             }
             streams
         };
